@@ -22,6 +22,7 @@ import {
 import { hasPermission, type Role } from '../../wire/trust/roles.ts'
 import type { TokenUse } from '../../wire/trust/token-use.ts'
 import { isVisitorOf } from '../../wire/trust/user-names.ts'
+import { NO_SUPPLY_TAG } from '../../wire/trust/reserved-tags.ts'
 import type { PeerPermissions } from './peer-permissions.ts'
 
 /** Lifetime of a submission's signature: a request may wait for its root as long as a job may wait for a node. */
@@ -232,10 +233,14 @@ export class CallerAuthenticator {
     if (permissions === undefined)
       throw new MeshError('MESH0603', `${user} (${holder}) shows no certificate of this mesh`)
     const { roles, certificate } = permissions
+    // The tag is not passed up with such a call, so a member could shed it by leaving out its certificate.
+    const tags = certificate?.tags.includes(NO_SUPPLY_TAG) ? [NO_SUPPLY_TAG] : []
+    if (tags.length > 0 && !hasPermission(roles, 'relay'))
+      throw new MeshError('MESH0603', `${user} (${holder}) shows no certificate of this mesh`)
     return {
       user: certificate === undefined ? user : `${certificate.name}/${user}`,
       roles,
-      tags: [],
+      tags,
       ...(certificate && { holder: certificate.holder }),
     }
   }

@@ -1,6 +1,6 @@
 /** Decides who may supply the contents of Nix and Guix store paths without a proof (ADR 20). Pure. */
 import { matchesGlob } from '../../base/glob.ts'
-import { SUPPLY_TAG } from '../../wire/trust/reserved-tags.ts'
+import { NO_SUPPLY_TAG, SUPPLY_TAG } from '../../wire/trust/reserved-tags.ts'
 import type { Role } from '../../wire/trust/roles.ts'
 import type { SupplyGrants, SupplyPolicy, VmPolicy } from '../../wire/trust/trust-fact.ts'
 import { oidcRuleIn } from '../../wire/trust/user-names.ts'
@@ -51,5 +51,6 @@ function isGranted(
   if (others.length > 0 || !['local', 'shared'].includes(socket)) return false
   if (supplyGrants?.denied.includes(holder)) return false
   if (supplyGrants?.allowed.includes(holder)) return true
+  if (tags.includes(NO_SUPPLY_TAG)) return false
   return tags.includes(SUPPLY_TAG) || (socket === 'local' && roles.includes('operator'))
 }

@@ -15,3 +15,5 @@ export function ephemeralMsOf(tags: readonly string[]): number | undefined {
 
 /** The tag of a member whose token grants the right to supply the contents of Nix and Guix store paths. */
 export const SUPPLY_TAG = 'may-supply'
+/** Stored tokens and certificates may have this tag, although no command issues it. It keeps even an operator from supplying. */
+export const NO_SUPPLY_TAG = 'no-supply'

@@ -15,6 +15,7 @@ const CASES: readonly [string, boolean, string, Voucher | undefined, SupplyRules
   ['a member', false, 'ann/local', CLIENT],
   ['an unknown member', false, 'ann', undefined, ALLOWED],
   ['an operator', true, 'ann/local', OPERATOR],
+  ['an operator with the tag of 0.7', false, 'ann', { ...OPERATOR, tags: ['no-supply'] }],
   ["the root's shared socket", false, 'root/shared', ROOT],
   ["the root's shared socket with a grant", true, 'root/shared', ROOT, ALLOWED],
   ["a token's grant", true, 'ci', TAGGED],
