@@ -157,7 +157,7 @@ const C_AND_CXX = {
   ),
   equalFiles: uncached(
     '<file> and <file> are equal, and a worker cannot tell them apart as this machine does',
-    'gcc: copies with `#pragma once`. clang: hard links and empty files.',
+    'gcc: copies with `#pragma once`. clang: hard links, empty files, files over 1 MiB.',
   ),
   namesLinkFile: uncached(
     'its output names a file of the link',

@@ -169,9 +169,18 @@ export function identityMismatchOf(
   return undefined
 }
 
-/** The action cache has results of sandboxes in which empty files shared an inode, which affects only dependency files. */
-const haveOwnInodes = ({ dependencyFile }: Identities, files: readonly FileNode[]): boolean =>
-  files[0]?.size !== 0 || dependencyFile === undefined
+/** The action cache may hold results of sandboxes in which equal files shared an inode if they were empty, or beyond these sizes. */
+const SEPARATE_BYTES_MAX = { file: 1024 * 1024, group: 64 * 1024 * 1024 }
+
+/** A shared inode of empty files affects only dependency files. */
+export function haveOwnInodes(
+  { dependencyFile }: Pick<Identities, 'dependencyFile'>,
+  files: readonly Pick<FileNode, 'size'>[],
+): boolean {
+  const size = files[0]?.size ?? 0
+  if (size === 0) return dependencyFile === undefined
+  return size <= SEPARATE_BYTES_MAX.file && size * files.length < SEPARATE_BYTES_MAX.group
+}
 
 const mayBeIncludedOnce = ({ inputs, index }: Identities, files: readonly FileNode[]): boolean =>
   inputs.marksOthersOnce || files.some((file) => directivesOf(index, file).mayBeOnce)
