@@ -146,10 +146,17 @@ onSmallDisk(40e6, 'full-disk: the index answers reads while it recovers', async 
     const late = sha256('late')
     index.set(late, record)
     await index.flush()
-    // Unlike `fillUp`, this does not mind a compaction that takes space meanwhile.
-    spawnSync('dd', ['if=/dev/zero', `of=${join(directory, 'filler')}`, 'bs=4096'])
-    for (let at = 0; at < 1_000; at++) index.set(sha256(`more ${at}`), record)
-    await assert.rejects(index.flush(), { code: 'MESH0503' })
+    let addedCount = 0
+    // A compaction may take or free space at any time, so the disk is filled before each write.
+    const writeUntilFull = async (): Promise<never> => {
+      for (;;) {
+        const filler = `of=${join(directory, 'filler')}`
+        spawnSync('dd', ['if=/dev/zero', filler, 'bs=4096', 'oflag=append', 'conv=notrunc'])
+        for (let at = 0; at < 1_000; at++) index.set(sha256(`more ${addedCount++}`), record)
+        await index.flush()
+      }
+    }
+    await assert.rejects(writeUntilFull, { code: 'MESH0503' })
     rmSync(join(directory, 'filler'))
     const flush = { isOver: false }
     const flushing = index.flush().finally(() => (flush.isOver = true))
@@ -159,7 +166,7 @@ onSmallDisk(40e6, 'full-disk: the index answers reads while it recovers', async 
       await new Promise(setImmediate)
     }
     await flushing
-    assert.equal((await index.unsynced()).length, 31_001)
+    assert.equal((await index.unsynced()).length, 30_001 + addedCount)
     assert(!readdirSync(options.directory).includes('standby'))
   } finally {
     await index.close()
