@@ -1,6 +1,6 @@
 /**
  * Replaces every node in a seeded order under load, and kills keepers in between, also while copies are pending.
- * MESH_STORM_SEED and MESH_STORM_ROUNDS vary it.
+ * MESH_TEST_SEED and MESH_STORM_ROUNDS vary it.
  */
 import assert from 'node:assert/strict'
 import { randomUUID } from 'node:crypto'
@@ -13,9 +13,10 @@ import { checked } from '../e2e/departures.ts'
 import { openMesh, until, type Daemon, type Desk } from '../e2e/meshes.ts'
 import { printed } from '../e2e/roots/several-roots.ts'
 import { startEtcd } from '../support/etcd.ts'
+import { FIRST_SEED } from '../support/sample.ts'
 import { Farm, LACKS_TOOLS } from './farm.ts'
 
-const SEED = process.env['MESH_STORM_SEED'] ?? '1'
+const SEED = String(FIRST_SEED + 1)
 const ROUNDS = Number(process.env['MESH_STORM_ROUNDS'] ?? 2)
 const KILLS_PER_ROUND = 2
 const COPIED_MS_MAX = 300_000

@@ -1,7 +1,7 @@
 /**
  * Edits, adds, renames and copies headers and embedded files at random, and compares each result of `mesh cc` with that of the compiler.
  * One resident process sees all the changes, many of them within one tick of the file system's clock.
- * `SEED` and `ROUNDS` choose another run.
+ * `MESH_TEST_SEED` and `ROUNDS` choose another run.
  */
 import assert from 'node:assert/strict'
 import { existsSync, mkdirSync, readFileSync, renameSync, rmSync } from 'node:fs'
@@ -11,10 +11,11 @@ import { test } from 'node:test'
 import * as fc from 'fast-check'
 import { lacks } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
+import { FIRST_SEED } from '../support/sample.ts'
 import { lastBuild, projectDirectory, shell } from './compiles.ts'
 import { openMesh } from './meshes.ts'
 
-const SEED = Number(process.env['SEED'] ?? 1)
+const SEED = FIRST_SEED + 1
 const ROUNDS = Number(process.env['ROUNDS'] ?? 40)
 const DIRECTORIES = ['src', 'first', 'second', 'system', 'first/sub', 'second/sub', 'first/hidden']
 const NAMES = ['a.h', 'b.h', 'c.h', 'd.h']

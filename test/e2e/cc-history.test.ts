@@ -1,6 +1,6 @@
 /**
  * A seeded history of a project: edits, headers that hide others, restored mtimes, a replaced compiler, damaged caches,
- * and `kill -9` of the resident process. Each object must equal the compiler's. `SEED` and `ROUNDS` choose another run.
+ * and `kill -9` of the resident process. Each object must equal the compiler's. `MESH_TEST_SEED` and `ROUNDS` choose another run.
  */
 import assert from 'node:assert/strict'
 import { globSync, readFileSync, statSync, truncateSync, writeFileSync } from 'node:fs'
@@ -9,10 +9,11 @@ import * as fc from 'fast-check'
 import { until } from '../../scripts/cluster.ts'
 import { lacks } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
+import { FIRST_SEED } from '../support/sample.ts'
 import { lastBuild, projectDirectory, succeeds } from './compiles.ts'
 import { openMesh } from './meshes.ts'
 
-const SEED = Number(process.env['SEED'] ?? 95)
+const SEED = FIRST_SEED + 95
 const ROUNDS = Number(process.env['ROUNDS'] ?? 24)
 const NAMES = ['a', 'b', 'c']
 /** Facts about a file are kept only if it is older than this. */

@@ -1,6 +1,6 @@
 /**
  * make and cargo give the same exit code and files with mesh as without, whichever part of mesh fails during the build.
- * MESH_STORM_SEED and MESH_STORM_ROUNDS choose the faults and their moments; MESH_STORM_FAULTS is a pattern of their names.
+ * MESH_TEST_SEED and MESH_STORM_ROUNDS choose the faults and their moments; MESH_STORM_FAULTS is a pattern of their names.
  */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
@@ -26,11 +26,12 @@ import { lacks, NEWER_RUST } from '../support/needs.ts'
 import { lanFor } from '../support/netns.ts'
 import { PROGRAMS } from '../support/programs.ts'
 import { warmPidsIn, withWarmProcess } from '../support/warm-process.ts'
+import { FIRST_SEED } from '../support/sample.ts'
 import { projectDirectory } from './compiles.ts'
 import { Checkout, WORKSPACE } from './crates.ts'
 import { openMesh, type Desk, type Mesh } from './meshes.ts'
 
-const SEED = Number(process.env['MESH_STORM_SEED'] ?? 1)
+const SEED = FIRST_SEED + 1
 const ROUNDS = Number(process.env['MESH_STORM_ROUNDS'] ?? 3)
 const CHOSEN = new RegExp(process.env['MESH_STORM_FAULTS'] ?? '')
 const ROUND_MS = 240_000

@@ -1,6 +1,6 @@
 /**
  * Generated suites give the same verdicts, exit code and files through mesh as under the harness alone with the same
- * job count, with Debian's version of it and with a newer one. MESH_SUITE_SEEDS=FIRST-LAST chooses the seeds.
+ * job count, with Debian's version of it and with a newer one. MESH_SUITE_SEEDS sets the number of seeds.
  */
 import assert from 'node:assert/strict'
 import {
@@ -20,12 +20,12 @@ import { test } from 'node:test'
 import { mapLimited } from '../../src/io/async/map-limited.ts'
 import { Dice } from '../sim/dice.ts'
 import { lacks, NEWER_HARNESSES } from '../support/needs.ts'
+import { seedsOf } from '../support/sample.ts'
 import { shell, succeeds, type Place } from './compiles.ts'
 import { mesonVerdictsIn, openTestFarm, verdictsIn } from './harnesses.ts'
 import { PARTS, PRIVATE, put, VARIABLES, type PartTest } from './suite-parts.ts'
 
-const [FIRST = 1, LAST = FIRST] = (process.env['MESH_SUITE_SEEDS'] ?? '1-6').split('-').map(Number)
-const SEEDS = Array.from({ length: LAST - FIRST + 1 }, (_, at) => FIRST + at)
+const SEEDS = seedsOf(Number(process.env['MESH_SUITE_SEEDS'] ?? 6))
 const SEEDS_AT_ONCE = 4
 const VERSIONS = { o: '/usr/bin', n: join(NEWER_HARNESSES, 'bin') }
 /** A run of meson costs several times as much as one of ctest. */

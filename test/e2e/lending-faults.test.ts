@@ -1,5 +1,5 @@
 /**
- * Workers are killed, frozen or needed for something else while compiles are away. MESH_STORM_SEED and
+ * Workers are killed, frozen or needed for something else while compiles are away. MESH_TEST_SEED and
  * MESH_STORM_ROUNDS choose the moments and the number of the faults.
  */
 import assert from 'node:assert/strict'
@@ -15,11 +15,12 @@ import { FakeMachine } from '../node/machine/fake-machine.ts'
 import { movingWorker } from '../support/moving-worker.ts'
 import { lacksSandbox } from '../support/namespaces.ts'
 import { lacks } from '../support/needs.ts'
+import { FIRST_SEED } from '../support/sample.ts'
 import { source } from '../worker/lending/two-workers.ts'
 import { makeFakeCompiler, uniqueMark } from '../worker/throttle/fake-compilers.ts'
 import { openMesh, until, type Daemon, type Desk } from './meshes.ts'
 
-const SEED = Number(process.env['MESH_STORM_SEED'] ?? 1)
+const SEED = FIRST_SEED + 1
 const ROUNDS = Number(process.env['MESH_STORM_ROUNDS'] ?? 4)
 const skip = lacks('g++', 'make') || lacksSandbox()
 

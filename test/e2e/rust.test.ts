@@ -1,4 +1,4 @@
-/** `mesh with -- cargo` gives the files and messages of cargo alone. `SEED` and `ROUNDS` choose other random edits. */
+/** `mesh with -- cargo` gives the files and messages of cargo alone. `MESH_TEST_SEED` and `ROUNDS` choose other random edits. */
 import assert from 'node:assert/strict'
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
@@ -6,13 +6,14 @@ import { test } from 'node:test'
 import * as fc from 'fast-check'
 import { lacks, NEWER_RUST } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
+import { FIRST_SEED, sampleOf } from '../support/sample.ts'
 import { outcomesOf, projectDirectory, shell } from './compiles.ts'
 import { Checkout, macro, manifest, WORKSPACE } from './crates.ts'
 import { openMesh } from './meshes.ts'
 
-const SEED = Number(process.env['SEED'] ?? 1)
-const ROUNDS = Number(process.env['ROUNDS'] ?? 4)
-const skip = lacks('bash', 'cc', 'script', 'a newer Rust', '/usr/bin/cargo')
+const SEED = FIRST_SEED + 1
+const ROUNDS = Number(process.env['ROUNDS'] ?? sampleOf(4))
+const skip = lacks('bash', 'cc', 'script', 'a newer Rust')
 const reasonsOf = (rows: readonly { reason: string }[]) =>
   rows.map(({ reason }) => reason).toSorted()
 
@@ -303,6 +304,7 @@ test('rust: crates on a mesh', { skip }, async (t) => {
 
   await t.test(
     "Debian's rustc, whose macros share its standard library, is traced too",
+    { skip: lacks('/usr/bin/cargo') },
     async () => {
       const build = await open('debian', { RUST_BIN: '/usr/bin', OF_MACRO: 'set' })
         .write({

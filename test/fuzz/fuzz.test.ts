@@ -1,10 +1,11 @@
-/** A short, seeded fuzzing run with the same inputs each time. `npm run fuzz` tries millions of new inputs. */
+/** A short, seeded fuzzing run. `npm run fuzz` tries millions of new inputs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { FIRST_SEED } from '../support/sample.ts'
 import { open } from './fuzz.ts'
 import { TARGETS } from './targets.ts'
 
-const SEED = 1
+const SEED = FIRST_SEED + 1
 const ITERATIONS = 100
 
 for (const target of TARGETS) {

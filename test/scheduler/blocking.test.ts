@@ -37,7 +37,7 @@ test('blocking: each failure counts its dependents, and each of those names one 
         assert(blockers.includes(cause) && blockers.some((one) => one === causeOfSkip(step)))
       }
     }),
-    { seed: 1, numRuns: 20 },
+    { numRuns: 20 },
   )
 })
 

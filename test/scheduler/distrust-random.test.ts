@@ -8,7 +8,7 @@ import { Dice } from '../sim/dice.ts'
 import { derivation, requestId } from './samples.ts'
 import { revoke } from './revocations.ts'
 import { broken, missing, World, type WorldNode } from './world.ts'
-import { sampleOf } from '../support/sample.ts'
+import { sampleOf, seedsOf } from '../support/sample.ts'
 
 const SEEDS = sampleOf(20)
 const STEPS = 90
@@ -195,7 +195,7 @@ class Play {
 }
 
 test(`distrust: no forged result of a revoked node survives in ${SEEDS} random histories`, () => {
-  for (let seed = 1; seed <= SEEDS; seed += 1) {
+  for (const seed of seedsOf(SEEDS)) {
     const play = new Play(seed)
     for (let step = 0; step < STEPS; step += 1) play.step()
     play.finish()

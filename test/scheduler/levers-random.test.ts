@@ -5,7 +5,7 @@ import { isAttemptLive, type Request } from '../../src/scheduler/state/model.ts'
 import { Dice } from '../sim/dice.ts'
 import { derivation, requestId, type DerivationOptions } from './samples.ts'
 import { broken, World, type WorldNode } from './world.ts'
-import { sampleOf } from '../support/sample.ts'
+import { sampleOf, seedsOf } from '../support/sample.ts'
 
 const SEEDS = sampleOf(12)
 const STEPS = 120
@@ -225,7 +225,7 @@ class Play {
 }
 
 test(`operator actions: ${SEEDS} random histories keep correct counters, replay identically and complete`, () => {
-  for (let seed = 1; seed <= SEEDS; seed += 1) {
+  for (const seed of seedsOf(SEEDS)) {
     const play = new Play(seed)
     for (let step = 0; step < STEPS; step += 1) play.step()
     play.restart()

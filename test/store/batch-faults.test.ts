@@ -24,13 +24,11 @@ import { decodeCasFrame, encodeCasMessage } from '../../src/wire/blobs/cas-messa
 import { isDigest, sha256, type BlobRef } from '../../src/wire/core/digest.ts'
 import { encodeTree } from '../../src/wire/core/tree.ts'
 import { bytesOf } from '../contract/blob-store.ts'
+import { sampleOf, seedsOf } from '../support/sample.ts'
 import { serve } from './serve.ts'
 import { log, memoryChannels, never, random, temporaryDirectory } from './support.ts'
 
-const SEEDS = Array.from(
-  { length: Number(process.env['MESH_BATCH_SEEDS'] ?? 2) },
-  (_, at) => at + 1,
-)
+const SEEDS = seedsOf(Number(process.env['MESH_BATCH_SEEDS'] ?? sampleOf(2)))
 const FAULTS = ['cut', 'corrupt', 'truncate'] as const
 type Fault = (typeof FAULTS)[number]
 const clock = systemClock()

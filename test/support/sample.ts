@@ -15,3 +15,7 @@ export const SEED_ENV = 'MESH_TEST_SEED'
 export const FIRST_SEED: number = Number(process.env[SEED_ENV] ?? 0)
 if (!Number.isSafeInteger(FIRST_SEED))
   throw new Error(`${SEED_ENV} must be an integer; it is ${process.env[SEED_ENV]}`)
+
+/** Returns `count` consecutive seeds of this run. */
+export const seedsOf = (count: number): number[] =>
+  Array.from({ length: count }, (_, at) => FIRST_SEED + 1 + at)

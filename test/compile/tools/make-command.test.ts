@@ -1,4 +1,4 @@
-/** mesh reads generated command lines as make does. `SEED` and `ROUNDS` choose other ones. */
+/** mesh reads generated command lines as make does. `MESH_TEST_SEED` and `ROUNDS` choose other ones. */
 import assert from 'node:assert/strict'
 import { execFileSync, spawnSync } from 'node:child_process'
 import { mkdirSync, realpathSync } from 'node:fs'
@@ -11,9 +11,10 @@ import { succeeds } from '../../e2e/compiles.ts'
 import { directoryWith } from '../../support/directory-with.ts'
 import { lacks, NEWER_TOOLS } from '../../support/needs.ts'
 import { openPlace } from '../local-place.ts'
+import { FIRST_SEED, sampleOf } from '../../support/sample.ts'
 
-const SEED = Number(process.env['SEED'] ?? 1)
-const ROUNDS = Number(process.env['ROUNDS'] ?? 300)
+const SEED = FIRST_SEED + 1
+const ROUNDS = Number(process.env['ROUNDS'] ?? sampleOf(300))
 /** Any goal or missing makefile is made by a recipe that prints the job count. */
 const PROBE = `$(info directory=$(CURDIR))
 %:: ; +@:$(info jobs=$(filter -j%,$(subst \\ ,_,$(MFLAGS))))

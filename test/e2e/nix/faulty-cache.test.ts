@@ -1,6 +1,6 @@
 /**
  * Puts a binary cache with drawn faults before Nix alone, and before Nix with mesh. mesh must succeed whenever Nix does.
- * MESH_CACHE_SEEDS=FIRST-LAST chooses the seeds.
+ * MESH_CACHE_SEEDS sets the number of seeds.
  */
 import assert from 'node:assert/strict'
 import type { IncomingMessage, ServerResponse } from 'node:http'
@@ -14,11 +14,11 @@ import { Dice } from '../../sim/dice.ts'
 import { serve } from '../../support/http-server.ts'
 import { lacks, NEWER_NIX } from '../../support/needs.ts'
 import { openMesh } from '../meshes.ts'
+import { seedsOf } from '../../support/sample.ts'
 import { make, UPSTREAM_KEY, type Made } from './archives.ts'
 import { Nix, openNix } from './nix.ts'
 
-const [FIRST = 1, LAST = FIRST] = (process.env['MESH_CACHE_SEEDS'] ?? '1-16').split('-').map(Number)
-const SEEDS = Array.from({ length: LAST - FIRST + 1 }, (_, at) => FIRST + at)
+const SEEDS = seedsOf(Number(process.env['MESH_CACHE_SEEDS'] ?? 16))
 /** Nix alone pauses for minutes after a 429, or hangs. Such a cache counts as one that does not work for it. */
 const ALONE_S = 15
 const ENCODERS = { gzip: gzipSync, br: brotliCompressSync, zstd: zstdCompressSync }

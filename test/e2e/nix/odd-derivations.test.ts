@@ -1,4 +1,4 @@
-/** A derivation that Nix takes stops no other, and never counts against a worker. `MESH_ODD_SEED` draws other ones. */
+/** A derivation that Nix takes stops no other, and never counts against a worker. */
 import assert from 'node:assert/strict'
 import { existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -9,10 +9,11 @@ import { outputVariableOf } from '../../../src/nix/derivations/job-names.ts'
 import { outputFileName } from '../../../src/client/outputs/output-directory.ts'
 import { MESH_SERVE } from '../../support/programs.ts'
 import { openMesh, submitted } from '../meshes.ts'
+import { FIRST_SEED } from '../../support/sample.ts'
 import { openNix, type Nix } from './nix.ts'
 import { drawOddDerivations, ODD, type OddDerivation } from './odd-derivations.ts'
 
-const SEED = process.env['MESH_ODD_SEED'] ?? '1'
+const SEED = String(FIRST_SEED + 1)
 const PAIRS = 15
 
 /** Returns undefined if Nix does not take the expression. */

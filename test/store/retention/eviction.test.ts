@@ -232,7 +232,7 @@ test('eviction: after any history, with any other user of the disk, a store that
       assert(store.stats().bytes <= (quotaBytes ?? Infinity))
     },
   )
-  await fc.assert(property, { seed: 1, numRuns: 40 })
+  await fc.assert(property, { numRuns: 40 })
 })
 
 test('eviction: each small blob and executable copy counts as a block, in the quota and in the usage', async () => {

@@ -7,7 +7,7 @@ import { floorOf, planSpace, type SpaceFacts } from '../../../src/store/retentio
 const [MIB, GIB] = [2 ** 20, 2 ** 30]
 const NONE = { count: 0, bytes: 0 }
 const IDLE = { limits: {}, needed: NONE, reservedBytes: 0, waitingBytes: [], buildBytes: 0 }
-const RUNS = { seed: 1, numRuns: 2_000 }
+const RUNS = { numRuns: 2_000 }
 
 /** A node whose blobs all have one size, on a disk of which other programs use any part. */
 const anyNode = fc

@@ -18,9 +18,9 @@ import { WorkMessage } from '../../../src/wire/work/work-messages.ts'
 import { mutateCbor } from '../../fuzz/mutate-cbor.ts'
 import { FACTS, MESSAGES } from '../../fuzz/samples.ts'
 import { Dice } from '../../sim/dice.ts'
-import { sampleOf } from '../../support/sample.ts'
+import { FIRST_SEED, sampleOf } from '../../support/sample.ts'
 
-const SEED = 20_261_222
+const SEED = FIRST_SEED + 20_261_222
 const CHANGES = sampleOf(6_000)
 
 const reader = new CborReader()

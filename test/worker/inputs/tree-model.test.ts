@@ -5,6 +5,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { messageOf } from '../../../src/base/errors.ts'
 import { Dice } from '../../sim/dice.ts'
+import { FIRST_SEED } from '../../support/sample.ts'
 import { numbered, openTreeScene, type Kind, type Model } from './tree-scene.ts'
 
 const KINDS: readonly Kind[] = ['link', 'object', 'writable']
@@ -42,7 +43,7 @@ function treeSource(dice: Dice): () => Model {
 
 for (let seed = 0; seed < Number(process.env['MESH_TREE_SEEDS'] ?? KINDS.length); seed++)
   test(`trees equal their listings under concurrent use, eviction and failures: seed ${seed}`, async () => {
-    const dice = new Dice(seed)
+    const dice = new Dice(FIRST_SEED + seed)
     await using scene = await openTreeScene({ entriesMax: 1_000 })
     const nextTree = treeSource(dice)
     const held = new Set<Awaited<ReturnType<typeof scene.acquire>>>()

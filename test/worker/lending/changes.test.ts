@@ -13,10 +13,11 @@ import { descendantsOf } from '../../../src/proc/process-tree.ts'
 import { Dice } from '../../sim/dice.ts'
 import { lacksSandbox } from '../../support/namespaces.ts'
 import { lacks } from '../../support/needs.ts'
+import { FIRST_SEED } from '../../support/sample.ts'
 import { read, source, TwoWorkers } from './two-workers.ts'
 
 const OPTIONS = { skip: lacks('g++') || lacksSandbox() }
-const SEED = Number(process.env['MESH_SEED'] ?? 1)
+const SEED = FIRST_SEED + 1
 
 /** Each gives one of the three macros the value `$N`. They keep sizes and times, which a check must not rely on. */
 const CHANGES = [

@@ -7,7 +7,7 @@ import { test } from 'node:test'
 import { STRICT_FLAGS } from '../../../src/install/c-flags.ts'
 import { directoryWith } from '../../support/directory-with.ts'
 import { lacks } from '../../support/needs.ts'
-import { sampleOf } from '../../support/sample.ts'
+import { sampleOf, seedsOf } from '../../support/sample.ts'
 
 const SOURCES = join(import.meta.dirname, '../../../src/worker/sandbox')
 const SEEDS = sampleOf(10)
@@ -53,7 +53,7 @@ test(
       ...parts,
     ])
     for (const parser of ['spec', 'orders'])
-      for (let seed = 1; seed <= SEEDS; seed++) {
+      for (const seed of seedsOf(SEEDS)) {
         const counts = execFileSync(program, [parser, `${seed}`, `${ROUNDS}`], {
           encoding: 'utf8',
           env: { ASAN_OPTIONS: 'detect_leaks=0' },

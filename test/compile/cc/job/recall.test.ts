@@ -1,6 +1,6 @@
 /**
  * The record of a hit is complete: after a change of any path that the compiler has named in a system call, mesh still
- * gives what the compiler gives. `SEED` and `ROUNDS` choose other layouts. @tools
+ * gives what the compiler gives. `MESH_TEST_SEED` and `ROUNDS` choose other layouts. @tools
  */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
@@ -12,9 +12,10 @@ import { lastBuild, outcomesOf, shell, succeeds } from '../../../e2e/compiles.ts
 import { lacks, NEWER_COMPILERS } from '../../../support/needs.ts'
 import { PROGRAMS } from '../../../support/programs.ts'
 import { openPlace } from '../../local-place.ts'
+import { FIRST_SEED } from '../../../support/sample.ts'
 import { writeLayout } from './header-layouts.ts'
 
-const SEED = Number(process.env['SEED'] ?? 1)
+const SEED = FIRST_SEED + 1
 const ROUNDS = Number(process.env['ROUNDS'] ?? 1)
 const CHANGED = 'int changed;\n'
 const OUTPUT = /^m(?:-\w+)?\.[od](?:\.tmp)?$/

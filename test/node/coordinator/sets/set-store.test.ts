@@ -56,7 +56,7 @@ test('sets: each run reads back with its own packages, and folding keeps the lat
             assert.deepEqual(verdictsOf(history.rowsOf(name)), verdictsOf(whole.rowsOf(name)))
         }
     }),
-    { seed: 1, numRuns: 300 },
+    { numRuns: 300 },
   )
 })
 
