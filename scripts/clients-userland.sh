@@ -1,5 +1,5 @@
 #!/bin/sh
-# clients-userland.sh DIR: a Debian unstable with its Guix, Nix, Bazel and BuildBox at DIR, for `npm run test:clients`. Needs
+# clients-userland.sh DIR: a Debian unstable with its Guix, Nix, Bazel and BuildBox at DIR, for `.ci/release clients`. Needs
 # mmdebstrap, and root; 500 MB are fetched, and DIR takes 2.5 GB.
 set -eu
 dir=${1:?usage: clients-userland.sh DIR}

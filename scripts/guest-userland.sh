@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # guest-userland.sh DIRECTORY: a Debian 12 with a C compiler, make and the tools for file systems, unpacked and not set up,
-# for `npm run test:clients`. Needs mmdebstrap; 15 s and 300 MB.
+# for `.ci/release clients`. Needs mmdebstrap; 15 s and 300 MB.
 set -euo pipefail
 root=${1:?usage: guest-userland.sh DIRECTORY}
 if [ -e "$root/usr/bin/make" ]; then exit 0; fi

@@ -1,5 +1,5 @@
 /**
- * Downloads from this machine's Debian mirror what `npm run test:collections` builds from, into MESH_TEST_COLLECTION: the
+ * Downloads from this machine's Debian mirror what `.ci/release collections` builds from, into MESH_TEST_COLLECTION: the
  * seed and the source archives. With MESH_COLLECTIONS_SEED it also draws packages. What is there already stays.
  */
 import assert from 'node:assert/strict'

@@ -1,7 +1,6 @@
 /**
- * Runs the core (runner/tiers.ts), another `--tier`, a `--kind` (runner/kinds.ts), or all tests under the given paths.
- * `--title` keeps the tests whose title contains a text. With `--quick` it runs the tests of the given or changed
- * source files.
+ * Runs the core (runner/tiers.ts), another `--tier`, or all tests under the given paths. `--title` keeps the tests whose
+ * title contains a text. With `--quick` it runs the tests of the given or changed source files.
  *
  * Test files share processes, because a process takes half a second to start and warm code runs faster.
  */
@@ -16,43 +15,38 @@ import { pathToFileURL } from 'node:url'
 import { parseArgs } from 'node:util'
 import { quoteIfNeeded } from '../src/base/quote.ts'
 import { changedFiles, checkoutFiles, ROOT } from './runner/checkout.ts'
+import { CI_NEEDS } from './runner/ci-tests.ts'
+import { cpuTimesIn } from './runner/cpu-time.ts'
 import { saveDurations } from './runner/durations.ts'
 import { eventsOf } from './runner/events-of-runs.ts'
-import { groupsOf, parseShard, shardOf, type Group } from './runner/groups.ts'
-import { KINDS, startsPrograms } from './runner/kinds.ts'
-import { MAIN_JOBS } from './runner/main-jobs.ts'
+import { groupsOf, type Group } from './runner/groups.ts'
+import { startsPrograms, withHelpers } from './runner/kinds.ts'
 import { describePlan, planQuickRun, stagesOf } from './runner/quick-plan.ts'
 import { TestFinder } from './runner/test-finder.ts'
-import { LEFT_OUT, literally, tierOf, TIERS, type Scope } from './runner/tiers.ts'
-import { CPU_FILE_ENV, cpuSecondsIn } from './support/cpu-time.ts'
+import { LEFT_OUT, LISTED, TIERS, type Tier } from './runner/tiers.ts'
 import { lacksSandbox } from './support/namespaces.ts'
-import { BASIC_ONLY_ENV, installCommand } from './support/needs.ts'
-import { SAMPLE_ENV } from './support/sample.ts'
+import { ALLOWED_ENV, installCommand } from './support/needs.ts'
+import { FIRST_SEED, SAMPLE_ENV, SEED_ENV } from './support/sample.ts'
 import { V8_FLAGS } from './support/v8-flags.ts'
 
 const { values: options, positionals: prefixes } = parseArgs({
   options: {
     quick: { type: 'boolean', default: false },
     tier: { type: 'string' },
-    kind: { type: 'string' },
     title: { type: 'string' },
-    shard: { type: 'string' },
   },
   allowPositionals: true,
 })
 const isQuick = options.quick
-const scope = chosenScope()
-const hasNoSystemTest = scope === 'core' || scope === 'unit' || scope === 'mesh'
-const shard =
-  parseShard(options.shard ?? '1/1') ?? fail(`--shard ${options.shard}: expected I/N, such as 2/3`)
+const tier = chosenTier()
 const CACHE = join(ROOT, 'node_modules/.cache')
 const batches = mkdtempSync(join(tmpdir(), 'mesh-tests-'))
 process.on('exit', () => rmSync(batches, { recursive: true, force: true }))
 
-/** A test without a timeout of its own fails after this time; so does a subtest, whatever its parent's timeout is. */
-const TEST_MS_MAX = 10 * 60_000
+/** A test that hangs fails after this time. No test has a timeout of its own. */
+const TEST_MS_MAX = 20 * 60_000
 /** Ends a process that spins. */
-const PROCESS_MS_MAX = 40 * 60_000
+const PROCESS_MS_MAX = 60 * 60_000
 /** Many tests wait for daemons. So this many processes may run beyond one per CPU, if they find idle CPU time. */
 const EXTRA_PROCESSES = 2
 const COSTLIEST_SHOWN = 5
@@ -61,18 +55,20 @@ const IDLE = { cpusMin: 0.25, windowMs: 1_000 }
 /** Folders with CPU-bound tests. Other tests mostly wait for daemons, builds and timeouts. */
 const COMPUTING = /^test\/(?:base|files|fuzz|gossip|nix|scheduler|sim|store|views|wire)\//
 
-function chosenScope(): Scope {
-  const { tier, kind, title } = options
-  if ([tier, kind, title].filter((one) => one !== undefined).length > 1)
-    fail('Give only one of --tier, --kind and --title.')
-  if (kind !== undefined)
-    return (
-      KINDS.find((one) => one === kind) ?? fail(`--kind ${kind}: expected unit, mesh or system`)
-    )
-  if (tier === undefined)
-    return isQuick || prefixes.length > 0 || title !== undefined ? 'all' : 'core'
-  if (tier === 'all') return tier
-  return TIERS.find((one) => one === tier) ?? fail(`--tier ${tier}: expected core, extended or all`)
+const ALLOWED_NEEDS: Readonly<Record<Tier, string | undefined>> = {
+  core: '',
+  ci: CI_NEEDS.join(', '),
+  all: undefined,
+}
+
+function chosenTier(): Tier {
+  if (options.tier === undefined)
+    return isQuick || prefixes.length > 0 || options.title !== undefined ? 'all' : 'core'
+  if (options.title !== undefined) fail('Give only one of --tier and --title.')
+  return (
+    TIERS.find((one) => one === options.tier) ??
+    fail(`--tier ${options.tier}: expected core, ci or all`)
+  )
 }
 
 /** Returns the path of a temporary file that belongs to the group. */
@@ -84,11 +80,12 @@ function moduleOf(group: Group): string {
   const path = scratchOf(group, '.mjs')
   const urlOf = (file: string): string => JSON.stringify(pathToFileURL(join(ROOT, file)))
   const lines = [
-    `import { recordCpuTime } from ${urlOf('test/support/cpu-time.ts')}`,
+    `import ${urlOf('test/runner/seed.ts')}`,
+    `import { recordCpuTimes } from ${urlOf('test/runner/cpu-time.ts')}`,
     `import { failIfLingering } from ${urlOf('test/runner/lingering.ts')}`,
     ...(group.isUnit ? [`import ${urlOf('test/runner/unit-guard.ts')}`] : []),
     ...group.files.map((file) => `import ${urlOf(file)}`),
-    'recordCpuTime()',
+    `recordCpuTimes(${JSON.stringify(scratchOf(group, '.cpu'))})`,
     'failIfLingering()',
   ]
   writeFileSync(path, lines.join('\n'))
@@ -98,45 +95,52 @@ function moduleOf(group: Group): string {
 const failedGroups = new Set<Group>()
 /** The titles of the top-level tests that have passed, failed or been skipped. */
 const titles: string[] = []
-/** The time of each file's passed tests. A file whose tests were all skipped has no entry. */
-const passedMs = { core: new Map<string, number>(), extended: new Map<string, number>() }
+/** The CPU seconds of each file of which a test has run. */
+const cpuSeconds = new Map<string, number>()
+
+/** Adds up the times of a group's tests, given the files of its top-level titles. */
+function noteCpuTimes(group: Group, origins: ReadonlyMap<string, string>): void {
+  for (const file of origins.values()) cpuSeconds.set(file, 0)
+  for (const [fullName, seconds] of cpuTimesIn(scratchOf(group, '.cpu'))) {
+    const isOwn = ([title]: [string, string]): boolean => `${fullName} > `.startsWith(`${title} > `)
+    const [, file] = origins.entries().find(isOwn) ?? []
+    if (file !== undefined) cpuSeconds.set(file, (cpuSeconds.get(file) ?? 0) + seconds)
+  }
+}
 
 async function* runGroup(group: Group): AsyncGenerator<TestEvent> {
   const { files, selection } = group
-  const only = options.title === undefined ? selection.only : new RegExp(literally(options.title))
+  const only =
+    options.title === undefined ? selection.only : new RegExp(RegExp.escape(options.title))
   const module = moduleOf(group)
   const events: AsyncIterable<TestEvent> = run({
     files: [module],
     execArgv: V8_FLAGS,
     env: {
       ...process.env,
-      [BASIC_ONLY_ENV]: hasNoSystemTest ? '1' : undefined,
-      [SAMPLE_ENV]: scope === 'core' ? '1' : undefined,
-      [CPU_FILE_ENV]: scratchOf(group, '.cpu'),
+      [ALLOWED_ENV]: ALLOWED_NEEDS[tier],
+      [SAMPLE_ENV]: tier === 'all' ? undefined : '1',
     },
     ...(only !== undefined && { testNamePatterns: [only] }),
     ...(selection.except !== undefined && { testSkipPatterns: [selection.except] }),
     timeout: TEST_MS_MAX,
     signal: AbortSignal.timeout(PROCESS_MS_MAX),
   })
+  const origins = new Map<string, string>()
   for await (const event of events) {
     if (event.type === 'test:fail') failedGroups.add(group)
     const isResult = event.type === 'test:pass' || event.type === 'test:fail'
     // A process without a test reports its module as one.
-    if (isResult && event.data.nesting === 0 && !event.data.name.endsWith(basename(module)))
+    if (isResult && event.data.nesting === 0 && !event.data.name.endsWith(basename(module))) {
       titles.push(event.data.name)
-    if (event.type === 'test:pass' && event.data.nesting === 0 && event.data.skip === undefined) {
+      // A shared suite defines its tests in a helper.
       const origin = relative(ROOT, event.data.file ?? '')
-      // A shared suite defines its tests in another file.
-      const file = files.length === 1 ? files[0] : files.find((one) => one === origin)
-      if (file !== undefined) {
-        const times =
-          passedMs[scope === 'core' || scope === 'extended' ? scope : tierOf(file, event.data.name)]
-        times.set(file, (times.get(file) ?? 0) + event.data.details.duration_ms)
-      }
+      const file = files.find((one) => withHelpers(one).includes(origin))
+      if (file !== undefined && event.data.skip === undefined) origins.set(event.data.name, file)
     }
     yield event
   }
+  noteCpuTimes(group, origins)
 }
 
 /** Runs one group after the other, from the first queue that has any. All lanes share the queues. */
@@ -175,7 +179,7 @@ async function* noteSkipped(events: AsyncIterable<TestEvent>): AsyncGenerator<Te
   }
 }
 
-/** Outside the system tests, a test that did not run fails the run, unless it needs a sandbox and the machine allows none. */
+/** In the core and in CI, a test that did not run fails the run, unless it needs a sandbox and the machine allows none. */
 function judgeSkipped(): void {
   const { excused, refused } = Object.groupBy(skipped, ({ reason }) =>
     reason === lacksSandbox() ? 'excused' : 'refused',
@@ -194,27 +198,23 @@ function judgeSkipped(): void {
   process.exitCode = 1
 }
 
-/** A test that was renamed must not leave the core unnoticed. */
-function judgeMainJobs(files: readonly string[]): void {
+/** A test that was renamed must not leave its tier unnoticed. */
+function judgeListed(files: readonly string[]): void {
   const missing = files
-    .flatMap((file) => MAIN_JOBS[file] ?? [])
+    .flatMap((file) => LISTED[tier][file] ?? [])
     .filter((start) => !titles.some((title) => title.startsWith(start)))
   for (const start of missing) {
-    console.log(`\nNo test has run for this row of test/runner/main-jobs.ts: ${start}`)
+    console.log(`\nNo test has run for this title, which test/runner lists for ${tier}: ${start}`)
     process.exitCode = 1
   }
 }
 
-function sayCpuTimes(groups: readonly Group[]): void {
-  const times = groups
-    .map((group) => ({ ...group, seconds: cpuSecondsIn(scratchOf(group, '.cpu')) }))
-    .toSorted((a, b) => b.seconds - a.seconds)
-  const total = times.reduce((sum, { seconds }) => sum + seconds, 0)
-  console.log(`\nCPU time: ${total.toFixed(0)} s. The processes that used the most:`)
-  for (const { files, seconds } of times.slice(0, COSTLIEST_SHOWN)) {
-    const more = files.length > 1 ? ` and ${files.length - 1} more` : ''
-    console.log(`${seconds.toFixed(0).padStart(6)} s  ${files[0]}${more}`)
-  }
+function sayCpuTimes(): void {
+  const total = cpuSeconds.values().reduce((sum, seconds) => sum + seconds, 0)
+  console.log(`\nCPU time of the tests: ${total.toFixed(0)} s. The files that used the most:`)
+  const costliest = [...cpuSeconds].toSorted(([, a], [, b]) => b - a).slice(0, COSTLIEST_SHOWN)
+  for (const [file, seconds] of costliest)
+    console.log(`${seconds.toFixed(0).padStart(6)} s  ${file}`)
 }
 
 function sayWhatIsLacking(): void {
@@ -248,8 +248,9 @@ async function runGroups(waiting: Group[], computing: Group[] = []): Promise<voi
       process.exitCode = 1
     },
   )
+  const seed = FIRST_SEED === 0 ? '' : `${SEED_ENV}=${FIRST_SEED} `
   for (const { files } of failedGroups)
-    console.log(`\nTo repeat a process that failed: npm test -- ${files.join(' ')}`)
+    console.log(`\nTo repeat a process that failed: ${seed}npm test -- ${files.join(' ')}`)
   sayWhatIsLacking()
 }
 
@@ -273,23 +274,23 @@ async function runNamed(): Promise<void> {
     fail('--title needs the file or folder of the test.')
   const all = globSync('test/**/*.test.ts', { cwd: ROOT })
   const chosen = (prefixes.length === 0 ? all : namedAmong(all, 'test file')).toSorted()
-  const groups = shardOf(groupsOf(chosen, scope), shard)
-  if (groups.length === 0)
-    fail(`These files have no ${scope} test${options.shard === undefined ? '' : ' in that shard'}.`)
+  const groups = groupsOf(chosen, tier)
+  if (groups.length === 0) fail(`These files have no test of the tier ${tier}.`)
   const isComputing = ({ files: [first = ''], isUnit }: Group): boolean =>
     isUnit || COMPUTING.test(first)
   await runGroups(
     groups.filter((group) => !isComputing(group)),
     groups.filter(isComputing),
   )
-  if (process.env['UPDATE_DURATIONS'] === '1') saveDurations(passedMs)
-  if (groups.length > COSTLIEST_SHOWN) sayCpuTimes(groups)
+  if (process.env['UPDATE_DURATIONS'] === '1' && tier === 'all' && options.title === undefined)
+    saveDurations(cpuSeconds)
+  if (cpuSeconds.size > COSTLIEST_SHOWN) sayCpuTimes()
   if (options.title !== undefined && titles.length === 0)
     fail(`No test of these files has a title that contains: ${options.title}`)
-  if (hasNoSystemTest) judgeSkipped()
-  if (scope !== 'core') return
-  judgeMainJobs(groups.flatMap(({ files }) => files))
-  console.log(`\n${LEFT_OUT}`)
+  if (tier === 'all') return
+  judgeSkipped()
+  judgeListed(groups.flatMap(({ files }) => files))
+  if (tier === 'core') console.log(`\n${LEFT_OUT}`)
 }
 
 async function runQuick(): Promise<void> {
@@ -297,7 +298,7 @@ async function runQuick(): Promise<void> {
   const changed = prefixes.length === 0 ? changedFiles() : namedAmong(files, 'file')
   if (changed.length === 0)
     return console.log(
-      'Nothing has changed since main. Name what to test: npm run test:quick -- src/jobs',
+      'Nothing has changed since main. Name what to test: npm test -- --quick src/jobs',
     )
   const finder = new TestFinder(files)
   const testsByFile = new Map(changed.map((file) => [file, finder.testsOf(file)]))
@@ -309,13 +310,13 @@ async function runQuick(): Promise<void> {
       return console.log('No test file was started after the first failure.')
   }
   if (plan.chosen.length > 0) console.log(`\n${describePlan(plan)}`)
-  const passed = new Set([...passedMs.core.keys(), ...passedMs.extended.keys()])
+  const passed = new Set(cpuSeconds.keys())
   const untested = changed.filter(
     (file) => !testsByFile.get(file)?.some((test) => passed.has(test)),
   )
   if (untested.length > 0) console.log(`No test ran for ${untested.join(' ')}`)
   if (passed.size === 0 || untested.some((file) => file.startsWith('src/') && files.includes(file)))
-    fail('Add a test, name one in test/runner/indirect-tests.ts, or run npm run test:all.')
+    fail('Add a test, or name one in test/runner/indirect-tests.ts.')
 }
 
 await (isQuick ? runQuick() : runNamed())

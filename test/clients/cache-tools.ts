@@ -2,8 +2,7 @@
 import { randomBytes } from 'node:crypto'
 import { join } from 'node:path'
 import type { CacheClientTool } from '../../src/cli/cache/tool-settings.ts'
-
-export const INSTALLED = process.env['MESH_TEST_CACHE_CLIENTS'] ?? ''
+import { CACHE_CLIENTS } from '../support/needs.ts'
 
 export interface Counts {
   readonly hits: number
@@ -86,7 +85,7 @@ genrule(name = "lower", srcs = ["upper.txt"], outs = ["lower.txt"], cmd = "tr A-
   }
 }
 
-const NEWER_BAZEL = join(INSTALLED, 'bazel/bazel')
+const NEWER_BAZEL = join(CACHE_CLIENTS, 'bazel/bazel')
 const WITHOUT_MODULES = '--noenable_bzlmod --enable_workspace'
 
 const sccache = (title: string, files: CacheTool['files'], build: string): CacheTool => ({
@@ -223,7 +222,7 @@ export const CACHE_TOOLS: readonly CacheTool[] = [
     },
     needsValidToken: true,
     // Nx has to be installed in the project.
-    clean: `rm -rf .nx "$HOME/.nx" */dist; ln -sfn ${INSTALLED}/npm/node_modules node_modules`,
+    clean: `rm -rf .nx "$HOME/.nx" */dist; ln -sfn ${CACHE_CLIENTS}/npm/node_modules node_modules`,
     build: () => `nx run-many -t build --output-style=static; ${CHECK_WORKSPACES}`,
     counts: (text) => ({
       hits: occurrences(text, /nx run \w+:build +\[remote cache\]/g),

@@ -15,7 +15,8 @@ import { mountTmpfs, openMesh, tcp, until, type Daemon } from '../e2e/meshes.ts'
 import { openStar } from '../support/netns.ts'
 import { PROGRAMS } from '../support/programs.ts'
 import { certify } from '../support/test-authority.ts'
-import { CACHE_TOOLS, INSTALLED, type CacheTool, type Counts } from './cache-tools.ts'
+import { CACHE_CLIENTS, lacks } from '../support/needs.ts'
+import { CACHE_TOOLS, type CacheTool, type Counts } from './cache-tools.ts'
 import { balance } from '../e2e/nginx.ts'
 
 const Settings = z.object({ file: z.string().nullable(), lines: z.array(z.string()) })
@@ -54,7 +55,7 @@ function freeze(...nodes: readonly Daemon[]): Disposable {
 }
 
 async function tryTool(t: TestContext, client: CacheTool): Promise<void> {
-  assert(INSTALLED !== '', 'run scripts/cache-clients.sh DIR, and set MESH_TEST_CACHE_CLIENTS=DIR')
+  assert.equal(lacks('cache clients'), false)
   using star = openStar(1)
   await using mesh = await openMesh(t)
   const address = star.hubAddress(0)
@@ -114,7 +115,7 @@ async function tryTool(t: TestContext, client: CacheTool): Promise<void> {
     mayWrite: false,
   })
 
-  const conda = join(INSTALLED, 'conda')
+  const conda = join(CACHE_CLIENTS, 'conda')
   using machine = new Workplace({
     ...QUIET,
     USER: 'ann',
@@ -125,7 +126,7 @@ async function tryTool(t: TestContext, client: CacheTool): Promise<void> {
   env['PATH'] = [
     PROGRAMS,
     join(conda, 'bin'),
-    join(INSTALLED, 'npm/node_modules/.bin'),
+    join(CACHE_CLIENTS, 'npm/node_modules/.bin'),
     env['PATH'],
   ].join(':')
   if (client.tool === 'gradle') {

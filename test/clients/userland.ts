@@ -3,8 +3,7 @@ import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
-
-const USERLAND = process.env['MESH_TEST_CLIENTS'] ?? ''
+import { CLIENTS, lacks } from '../support/needs.ts'
 
 /** Mounts are private, and gone with the last process. */
 const ENTER = `
@@ -28,11 +27,7 @@ export class Userland {
   readonly #stores: string
 
   constructor(shared: string) {
-    assert.notEqual(
-      USERLAND,
-      '',
-      'MESH_TEST_CLIENTS names no userland: see scripts/clients-userland.sh',
-    )
+    assert.equal(lacks('a userland with newer clients'), false)
     this.shared = shared
     this.#stores = join(shared, 'stores')
     mkdirSync(this.#stores)
@@ -49,7 +44,7 @@ export class Userland {
     env: Readonly<Record<string, string>> = {},
   ): Promise<{ code: number; stdout: string; stderr: string }> {
     const variables = Object.entries(env).map(([name, value]) => `${name}=${value}`)
-    const args = ['-m', 'sh', '-c', ENTER, 'sh', USERLAND, this.shared, this.#stores]
+    const args = ['-m', 'sh', '-c', ENTER, 'sh', CLIENTS, this.shared, this.#stores]
     const child = spawn('unshare', [...args, ...variables, 'sh', '-euc', script], {
       stdio: ['ignore', 'pipe', 'pipe'],
     })

@@ -1,6 +1,6 @@
 /**
- * `npm run test:collections`: guix-daemon and a mesh build Guix's own recipes, and must get the same results.
- * CONTRIBUTING.md has the variables. All traffic stays in network namespaces.
+ * `.ci/release collections`: guix-daemon and a mesh build Guix's own recipes, and must get the same results.
+ * docs/testing.md has the variables. All traffic stays in network namespaces.
  */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'

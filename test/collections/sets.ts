@@ -1,4 +1,4 @@
-/** The sets of Guix packages that `npm run test:collections` builds, and the files that describe them. */
+/** The sets of Guix packages that `.ci/release collections` builds, and the files that describe them. */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { GuixMachine } from '../support/guix.ts'

@@ -18,7 +18,7 @@ export interface OptionCase {
   readonly name: string
   /** Matches the names in COMPILERS to which the case applies. */
   readonly only?: RegExp
-  /** The compiler with which `npm run test:all` runs the case. */
+  /** The compiler with which `.ci/release compilers` runs the case. */
   readonly quick?: keyof typeof COMPILERS
   /** Bash commands, in a directory with `a.c`. `$CC` is the compiler, and `$WRAP` is `mesh cc` or empty. */
   readonly setup?: string

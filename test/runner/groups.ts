@@ -1,9 +1,9 @@
-/** Divides test files into processes, and processes into shards. */
+/** Divides test files into processes. */
 import { dirname } from 'node:path'
 import { crc32 } from 'node:zlib'
-import { recordedSecondsOf, START_SECONDS } from './durations.ts'
+import { RECORDED_SECONDS, START_SECONDS } from './durations.ts'
 import { kindOf } from './kinds.ts'
-import { selectionOf, TIERS, type Scope, type Selection } from './tiers.ts'
+import { selectionOf, type Selection, type Tier } from './tiers.ts'
 
 /**
  * The number of processes that files share, by the first path prefix that matches. Other files share one process for
@@ -37,7 +37,7 @@ const SHARING: readonly (readonly [start: string, processes: number | 'each'])[]
   ['test/web/dashboard', 'each'],
   ['test/web/job-pages', 'each'],
   ['test/web/big-mesh', 'each'],
-  ['test/sim/', 3],
+  ['test/sim/', 1],
   ['test/e2e/', 12],
   ['test/node/', 4],
   ['test/worker/sandbox/sealed', 'each'],
@@ -74,43 +74,19 @@ function processOf(file: string): string {
 }
 
 /**
- * Returns the groups of a scope, the longest first, so that no CPU idles at the end of a run. A file's group depends
+ * Returns the groups of a tier, the longest first, so that no CPU idles at the end of a run. A file's group depends
  * only on its path and its kind, so a new file moves no other.
  */
-export function groupsOf(files: readonly string[], scope: Scope): Group[] {
-  const tiers = TIERS.filter((tier) => tier === scope)
+export function groupsOf(files: readonly string[], tier: Tier): Group[] {
   const groups = new Map<string, Group>()
   for (const file of files) {
-    const selection = selectionOf(file, scope)
+    const selection = selectionOf(file, tier)
     if (selection === undefined) continue
     const isUnit = kindOf(file) === 'unit'
     const key = [processOf(file), isUnit, selection.only, selection.except].join('\n')
     const before = groups.get(key) ?? { files: [], seconds: START_SECONDS }
-    const seconds = before.seconds + recordedSecondsOf(file, tiers.length > 0 ? tiers : TIERS)
+    const seconds = before.seconds + (RECORDED_SECONDS.get(file) ?? 0)
     groups.set(key, { files: [...before.files, file], selection, isUnit, seconds })
   }
   return [...groups.values()].toSorted((a, b) => b.seconds - a.seconds)
-}
-
-export interface Shard {
-  /** Counted from 1. */
-  readonly index: number
-  readonly count: number
-}
-
-/** Parses `2/3`. */
-export function parseShard(text: string): Shard | undefined {
-  const [index = 0, count = 0] = /^\d{1,3}\/\d{1,3}$/.test(text) ? text.split('/').map(Number) : []
-  return index >= 1 && index <= count ? { index, count } : undefined
-}
-
-/** Returns the groups of one shard. Each group in turn goes to the shard that has the least so far. */
-export function shardOf(groups: readonly Group[], { index, count }: Shard): Group[] {
-  const loads = Array.from({ length: count }, () => 0)
-  return groups.filter(({ seconds }) => {
-    const least = Math.min(...loads)
-    const at = loads.indexOf(least)
-    loads[at] = least + seconds
-    return at === index - 1
-  })
 }

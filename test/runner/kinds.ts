@@ -9,8 +9,7 @@ import { importsIn, ROOT } from './checkout.ts'
  * - `mesh` runs mesh's own daemons, servers, threads or sandboxes, and at most make and a C compiler.
  * - `system` needs a foreign tool, root or an old release.
  */
-export const KINDS = ['unit', 'mesh', 'system'] as const
-export type Kind = (typeof KINDS)[number]
+export type Kind = 'unit' | 'mesh' | 'system'
 
 /** Makes a test `system`. It ends a title, or stands in the first comment for all tests of a file. */
 export const SYSTEM_TAG = / @(?:tools|root)\b/
@@ -22,13 +21,12 @@ const STARTS_OR_LISTENS =
   /^import (?!type )[^']*'node:(?:child_process|worker_threads|dgram|net|tls|https?|http2)'/m
 const PROGRAMS = 'test/support/programs.ts'
 const OLD_RELEASES = 'test/compat/released.ts'
-const SAMPLE = 'test/support/sample.ts'
 /** These ask what the machine has, which a test of any kind may do. */
 const PROBES = new Set(['test/support/needs.ts', 'test/support/namespaces.ts'])
 
 const texts = new Map<string, string>()
 
-function textOf(file: string): string {
+export function textOf(file: string): string {
   const text = texts.get(file) ?? readFileSync(join(ROOT, file), 'utf8')
   texts.set(file, text)
   return text
@@ -37,7 +35,7 @@ function textOf(file: string): string {
 const imports = new Map<string, readonly string[]>()
 
 /** Returns a test file, and the modules outside `src` that it loads directly or through each other. */
-function withHelpers(file: string): string[] {
+export function withHelpers(file: string): string[] {
   const isHelper = (path: string): boolean =>
     /^(?!src\/).*\.ts$/.test(path) && !PROBES.has(path) && existsSync(join(ROOT, path))
   const reached = new Set([file])
@@ -76,5 +74,3 @@ export function kindOf(file: string): Kind {
 
 export const hasSystemTag = (file: string): boolean => SYSTEM_TAG.test(textOf(file))
 export const startsPrograms = (file: string): boolean => withHelpers(file).includes(PROGRAMS)
-/** Whether the core runs only a sample of the file's generated cases. */
-export const isSampled = (file: string): boolean => withHelpers(file).includes(SAMPLE)

@@ -1,8 +1,8 @@
 /** Chooses the test files that fit into a quick run. */
 import { secondsOf } from './durations.ts'
 
-/** Three files run at once on two cores, so this sum of durations takes about two minutes, with the bundling. */
-export const BUDGET_SECONDS = 270
+/** On two cores, this CPU time takes about two minutes, with the bundling. */
+export const BUDGET_SECONDS = 200
 const SHORT_SECONDS = 10
 const NAMED_MAX = 20
 

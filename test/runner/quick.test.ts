@@ -1,4 +1,4 @@
-/** Tests the selection of `npm run test:quick`, and the failure of a run without tests. */
+/** Tests the selection of `npm test -- --quick`, and the failure of a run without tests. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { test } from 'node:test'

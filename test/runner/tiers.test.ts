@@ -1,24 +1,26 @@
-/** Tests the kinds of tests, and that tiers and shards lose no test. */
+/** Tests the kinds of tests, and what each tier runs. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { globSync, mkdtempDisposableSync, readFileSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { lacks } from '../support/needs.ts'
 import { ROOT } from './checkout.ts'
-import { groupsOf, parseShard, shardOf } from './groups.ts'
-import { kindOf, KINDS } from './kinds.ts'
+import { CI_FILES, CI_TITLES, LEFT_TO_RELEASE } from './ci-tests.ts'
+import { RECORDED_SECONDS } from './durations.ts'
+import { kindOf } from './kinds.ts'
 import { MAIN_JOBS } from './main-jobs.ts'
-import { selectionOf, tierOf, TIERS } from './tiers.ts'
+import { selectionOf } from './tiers.ts'
 
 const files = globSync('test/**/*.test.ts', { cwd: ROOT }).toSorted()
 /** A file of unit tests, and one with tests of both other kinds. */
-const MIXED = ['test/base/glob', 'test/nix/decompress-archive']
+const MIXED = ['test/base/glob', 'test/nix/archives/decompress-archive']
 
 function runner(...args: readonly string[]) {
   const { stdout, stderr, status } = spawnSync(process.execPath, ['test/run.ts', ...args], {
     cwd: ROOT,
-    env: { PATH: '/nonexistent' },
+    env: { PATH: process.env['PATH'] },
     encoding: 'utf8',
   })
   return { status, text: stdout + stderr, titles: stdout.match(/(?<=^[✔﹣] ).*(?= \(\d)/gm) ?? [] }
@@ -64,19 +66,27 @@ test('kinds: a unit test fails if it starts a process or thread, or opens a sock
   assert.match(stdout, /^# pass 2$/m)
 })
 
-test('tiers: the core has the unit tests and the main jobs, and sampled files run again in full', () => {
+test('tiers: the core has the unit tests and the main jobs, and CI repeats none of them', () => {
   const [start = ''] = MAIN_JOBS['test/e2e/standalone.test.ts'] ?? []
-  assert.equal(tierOf('test/base/glob.test.ts', 'a'), 'core')
-  assert.equal(tierOf('test/store/http.test.ts', 'a'), 'extended')
-  assert.equal(tierOf('test/e2e/standalone.test.ts', 'a'), 'extended')
-  assert.equal(tierOf('test/e2e/standalone.test.ts', start), 'core')
+  assert(selectionOf('test/e2e/standalone.test.ts', 'core')?.only?.test(start))
   assert.equal(selectionOf('test/web/dashboard.test.ts', 'core'), undefined)
-  assert.notEqual(selectionOf('test/sim/sim.test.ts', 'core'), undefined)
-  assert.deepEqual(selectionOf('test/sim/sim.test.ts', 'extended'), {})
-  assert.deepEqual(
-    Object.keys(MAIN_JOBS).filter((file) => !files.includes(file)),
-    [],
-  )
+  assert.equal(selectionOf('test/base/glob.test.ts', 'ci'), undefined)
+  assert.equal(selectionOf('test/e2e/provision.test.ts', 'ci'), undefined)
+  assert(selectionOf('test/store/http.test.ts', 'ci')?.except?.test(start))
+})
+
+test('tiers: each row of their lists names test files', () => {
+  const listed = [...Object.keys(MAIN_JOBS), ...Object.keys(CI_TITLES), ...CI_FILES]
+  const stale = [
+    ...listed.filter((file) => !files.includes(file)),
+    ...LEFT_TO_RELEASE.filter((start) => !files.some((file) => file.startsWith(start))),
+  ]
+  assert.deepEqual(stale, [])
+})
+
+test('durations: each test file has a recorded time', () => {
+  const missing = files.filter((file) => !RECORDED_SECONDS.has(file))
+  assert.deepEqual(missing, [], `run: UPDATE_DURATIONS=1 npm test -- ${missing.join(' ')}`)
 })
 
 test('tiers: no tag is in a subtest or a shared module, where its test would run in neither tier', () => {
@@ -90,29 +100,15 @@ test('tiers: no tag is in a subtest or a shared module, where its test would run
   assert.deepEqual(misplaced, [])
 })
 
-test('shards: each file is in exactly one, and they take about equally long', () => {
-  const groups = groupsOf(files, 'all')
-  for (const count of [1, 2, 3, 8]) {
-    const shards = Array.from({ length: count }, (_, at) =>
-      shardOf(groups, { index: at + 1, count }),
-    )
-    assert.deepEqual(shards.flatMap((own) => own.flatMap((group) => group.files)).toSorted(), files)
-    const seconds = shards.map((own) => own.reduce((sum, one) => sum + one.seconds, 0))
-    assert(Math.max(...seconds) < 1.1 * Math.min(...seconds), seconds.join())
-  }
-  for (const text of ['0/3', '4/3', '1', '1/2/3', '']) assert.equal(parseShard(text), undefined)
-})
-
-test('runner: the tiers add up to all tests, and so do the kinds', () => {
+test('runner: the core and CI add up to all tests of a module', { skip: lacks('xz') }, () => {
   const titlesOf = (...args: readonly string[]): string[] => {
     const { status, text, titles } = runner(...args, ...MIXED)
     assert(status === 0 && titles.length > 0, text)
-    if (args.includes('core')) assert.match(text, /To run others:\n.*npm run test:extended\n/)
+    if (args.includes('core')) assert.match(text, /To run others:\n/)
     return titles
   }
   const all = titlesOf().toSorted()
-  assert.deepEqual(TIERS.flatMap((tier) => titlesOf('--tier', tier)).toSorted(), all)
-  assert.deepEqual(KINDS.flatMap((kind) => titlesOf('--kind', kind)).toSorted(), all)
+  assert.deepEqual(['core', 'ci'].flatMap((tier) => titlesOf('--tier', tier)).toSorted(), all)
 })
 
 test('runner: --title runs one test, and fails if no title has the text', () => {

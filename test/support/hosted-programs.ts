@@ -32,6 +32,11 @@ function startHost(): ChildProcess {
     waiting.clear()
   })
   child.unref()
+  // Waiting for its end adds its CPU time to that of this process.
+  process.once('beforeExit', () => {
+    child.ref()
+    if (child.connected) child.disconnect()
+  })
   return child
 }
 

@@ -1,8 +1,6 @@
 /**
  * The tests' dependencies outside npm, and how to install them. A test declares `{ skip: lacks('nginx') }`.
- * `test/run.ts` prints the install command for skipped tests, and `.ci/run` installs everything.
- *
- * Run as a program, this file prints the Debian packages of the missing programs, or of those among its arguments.
+ * `test/run.ts` prints the install command for skipped tests, and CI installs what its tests need.
  */
 import { spawnSync } from 'node:child_process'
 import { existsSync, globSync } from 'node:fs'
@@ -32,7 +30,7 @@ const PACKAGES = {
   ccache: 'ccache',
   clang: 'clang',
   'clang-22': 'clang-22',
-  // `npm run check:static` needs this and shellcheck.
+  // `npm run check` needs this and shellcheck.
   'clang-format': 'clang-format',
   'clang-tidy': 'clang-tidy',
   cmake: 'cmake',
@@ -100,6 +98,7 @@ const PACKAGES = {
 } as const
 
 type Program = keyof typeof PACKAGES
+export const PROGRAMS: readonly string[] = Object.keys(PACKAGES)
 
 const placeOf = (variable: string, name: string): string =>
   process.env[variable] ?? join('/var/cache/mesh-tests', name)
@@ -123,6 +122,8 @@ export const NEWER_NIX = join(placeOf('MESH_NEWER_NIX', 'nix'), 'bin')
 export const NEWER_ETCD = join(placeOf('MESH_NEWER_ETCD', 'etcd'), 'bin')
 export const NEWER_BAZEL = placeOf('MESH_NEWER_BAZEL', 'bazel/bazel')
 export const NEWEST_BAZEL = placeOf('MESH_NEWEST_BAZEL', 'bazel9/bazel')
+export const CLIENTS = placeOf('MESH_TEST_CLIENTS', 'clients')
+export const CACHE_CLIENTS = placeOf('MESH_TEST_CACHE_CLIENTS', 'cache-clients')
 export const S3_SERVER = join(placeOf('MESH_TEST_S3', 's3'), 'bin/minio')
 
 export type MachineKind = 'container' | 'guix' | 'amd64' | 'arm64'
@@ -179,6 +180,11 @@ const MADE = {
     command: `scripts/guix-userland.sh ${GUIX}`,
     after: ['mmdebstrap'],
   },
+  'a userland with newer clients': {
+    isThere: () => has(join(CLIENTS, 'usr/bin/recc')),
+    command: `scripts/clients-userland.sh ${CLIENTS}`,
+    after: ['mmdebstrap'],
+  },
   'a seed and archives for Guix': {
     isThere: () => has(join(COLLECTION, 'base.archives')),
     command: `MESH_TEST_COLLECTION=${COLLECTION} node_modules/.bin/node scripts/guix-collection.ts`,
@@ -203,7 +209,6 @@ const MADE = {
   'a container with Guix': machineOf('guix'),
   'an amd64 machine': machineOf('amd64'),
   'an arm64 machine': machineOf('arm64'),
-  // Not among the packages, all of which CI installs.
   'an emulator of arm64 machines': {
     isThere: () => has('qemu-system-aarch64'),
     command: 'apt-get install -y --no-install-recommends qemu-system-arm',
@@ -250,6 +255,11 @@ const MADE = {
     command: `scripts/newer-rust.sh ${NEWER_RUST}`,
     after: [],
   },
+  'cache clients': {
+    isThere: () => has(join(CACHE_CLIENTS, 'complete')),
+    command: `scripts/cache-clients.sh ${CACHE_CLIENTS}`,
+    after: [],
+  },
   'an S3 server': {
     isThere: () => has(S3_SERVER),
     command: `scripts/s3-server.sh ${join(S3_SERVER, '../..')}`,
@@ -275,16 +285,22 @@ const PREFIX = 'not installed: '
 
 const isThere = (need: string): boolean => made.get(need)?.isThere() ?? has(need)
 
-/** The runner sets this variable where it runs no system test, so that the result does not depend on what is installed. */
-export const BASIC_ONLY_ENV = 'MESH_TEST_BASIC_ONLY'
+/**
+ * For the core and for CI, the runner lists in this variable what a test may need beyond the basic tools. So the result
+ * does not depend on what else is installed.
+ */
+export const ALLOWED_ENV = 'MESH_TEST_ALLOWED_NEEDS'
 /** What a test of any kind may need. */
 export const BASIC_TOOLS: ReadonlySet<string> = new Set<Need>(['bash', 'cc', 'gcc', 'make'])
 
 /** Returns a skip reason that lists the missing dependencies, or false if none are missing. */
 export function lacks(...needs: readonly Need[]): string | false {
-  const foreign = needs.filter((need) => !BASIC_TOOLS.has(need))
-  if (process.env[BASIC_ONLY_ENV] === '1' && foreign.length > 0)
-    return `it needs ${foreign.join(', ')}, so its title needs the tag for tools (test/runner/kinds.ts)`
+  const allowed = process.env[ALLOWED_ENV]?.split(', ')
+  const foreign = needs.filter(
+    (need) => !BASIC_TOOLS.has(need) && allowed?.includes(need) === false,
+  )
+  if (foreign.length > 0)
+    return `this tier does not install ${foreign.join(', ')}: tag the test (test/runner/kinds.ts), or change test/runner/ci-tests.ts`
   const lacking = [...new Set(needs)].filter((need) => !isThere(need))
   return lacking.length > 0 && `${PREFIX}${lacking.join(', ')}`
 }
@@ -295,12 +311,20 @@ function packagesOf(needs: Iterable<string>): string[] {
 }
 
 /** Returns a root shell command that installs the dependencies named in skip reasons from `lacks`. */
-export function installCommand(reasons: readonly string[]): string | undefined {
-  const needs = new Set(
+export const installCommand = (reasons: readonly string[]): string | undefined =>
+  commandToInstall(
     reasons.flatMap((reason) =>
       reason.startsWith(PREFIX) ? reason.slice(PREFIX.length).split(', ') : [],
     ),
+    () => false,
   )
+
+/** Returns a root shell command that installs the missing ones among these dependencies. */
+export function commandToInstall(
+  wanted: readonly string[],
+  isInstalled = isThere,
+): string | undefined {
+  const needs = new Set([...new Set(wanted)].filter((need) => !isInstalled(need)))
   for (const need of needs)
     for (const before of made.get(need)?.after ?? []) if (!isThere(before)) needs.add(before)
   const names = packagesOf(needs).join(' ')
@@ -313,8 +337,6 @@ export function installCommand(reasons: readonly string[]): string | undefined {
   return steps.length === 0 ? undefined : steps.join(' && ')
 }
 
-if (import.meta.main) {
-  const named = process.argv.slice(2)
-  const programs = named.length > 0 ? named : [...packages.keys()]
-  console.log(packagesOf(programs.filter((name) => !has(name))).join(' '))
-}
+/** Returns the needs whose names stand in a source text as strings. */
+export const needsNamedIn = (text: string): Need[] =>
+  [...packages.keys(), ...made.keys()].filter((need): need is Need => text.includes(`'${need}'`))

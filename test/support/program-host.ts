@@ -19,7 +19,6 @@ import { runNode } from '../../src/node/program/run-node.ts'
 import type { DaemonInfoFile } from '../../src/wire/machines/node-file.ts'
 import { SILENT } from '../cli/silent-output.ts'
 import { MeshClock } from './clock/mesh-clock.ts'
-import { recordCpuTime } from './cpu-time.ts'
 
 export interface NodeLine {
   readonly argv: readonly string[]
@@ -148,7 +147,6 @@ async function answer(order: Order): Promise<Answer['value']> {
   }
 }
 
-recordCpuTime()
 process.on('message', (question: Question) => {
   void answer(question).then((value) => process.send?.({ id: question.id, value }))
 })

@@ -30,7 +30,7 @@ const SOURCES = [
   'bin/*',
   'docs/openapi.json',
   'scripts/{bundle,bundle-web,compile-small,kept-code,start-*}.ts',
-  'test/support/{programs,program-host,node-main,start-injected,cpu-time,lending-policies}.ts',
+  'test/support/{programs,program-host,node-main,start-injected,lending-policies}.ts',
   'test/support/clock/{clock-file,clock-thread,mesh-clock}.ts',
   'test/cli/silent-output.ts',
   'package.json',

@@ -1,5 +1,5 @@
 /**
- * Builds go on, without a fallback, while several times the disks' size passes through the stores. `npm run test:soak`
+ * Builds go on, without a fallback, while several times the disks' size passes through the stores. `.ci/release soak`
  * sets MESH_SOAK_PASSES and MESH_SOAK_DISK_MIB, also measures CPU time, and writes bench/results/soak.json. @root
  */
 import assert from 'node:assert/strict'
