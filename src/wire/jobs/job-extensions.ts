@@ -1,6 +1,6 @@
 /**
  * The required extensions of a job that this version knows. Each is a key of `run` in a graph file, is part of the job's
- * key, and reaches the sandbox as `BuildSpec.extensions`. CONTRIBUTING.md has the steps to add one.
+ * key, and reaches the sandbox as `BuildSpec.extensions`. docs/recipes.md has the steps to add one.
  */
 import * as z from 'zod'
 import { parseWith } from '../codec/cbor.ts'
