@@ -110,6 +110,8 @@ export class FakeDaemon implements AsyncDisposable {
   refusal: FakeDaemon['problem']
   /** Handlers that override the default responses, by route such as `GET /api/jobs`. */
   readonly answers = new Map<string, () => unknown>()
+  /** A job for which this returns bytes does not run, and has them as its output `out`. */
+  outputOf: ((derivation: Derivation) => Buffer | undefined) | undefined
   /** Breaks every stream of events once, after its first event. */
   breakEvents = false
   /** If set, cancelled jobs keep running and logging. */
@@ -487,6 +489,16 @@ export class FakeDaemon implements AsyncDisposable {
     )
     if (resolved === undefined) throw new Error(`${derivation.name} cannot be resolved`)
     const key = jobKey(resolved)
+    const given = this.outputOf?.(derivation)
+    if (given !== undefined) {
+      const out = {
+        kind: 'file',
+        digest: this.put(given),
+        size: given.byteLength,
+        executable: false,
+      } as const
+      this.#cache.set(key, { outputs: { out }, log: Buffer.alloc(0) })
+    }
     const cached = this.#cache.get(key)
     if (cached !== undefined) {
       request.outputs.set(derivation.name, cached.outputs)

@@ -1,10 +1,12 @@
-/** `mesh cc` falls back to the local compiler when the daemon is unusable. */
+/** `mesh cc` falls back to the local compiler when the daemon, or a result from it, is unusable. */
 import assert from 'node:assert/strict'
-import { execFileSync } from 'node:child_process'
-import { chmodSync, existsSync, readFileSync } from 'node:fs'
+import { execFileSync, spawnSync } from 'node:child_process'
+import { chmodSync, existsSync, globSync, readFileSync, rmSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { test } from 'node:test'
 import { until } from '../../scripts/cluster.ts'
+import { encodeResult } from '../../src/compile/job/result.ts'
+import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import { lacks } from '../support/needs.ts'
 import { MESH } from '../support/programs.ts'
 import { FakeDaemon } from '../cli/fake-daemon.ts'
@@ -12,6 +14,13 @@ import { Workplace } from '../cli/mesh-process.ts'
 
 /** Padding, since very short sources are treated as configure probes. */
 const LONG = `/* ${'a'.repeat(1024)} */\n`
+
+/** Returns the result of the job that checks the compiler, from a worker that is like this machine. */
+function passedCheck({ args, env }: Derivation): Buffer {
+  const [program = '', ...words] = args.slice(3)
+  const { stdout, stderr } = spawnSync(program, words, { env, cwd: '/' })
+  return encodeResult({ stdout, stderr, trace: Buffer.alloc(0), files: new Map() })
+}
 
 test(
   'cc: after losing the daemon, it waits 3 s and then compiles locally',
@@ -49,6 +58,38 @@ test(
       [...daemon.requests.values()].map(({ view }) => view.state),
       ['cancelled'],
     )
+  },
+)
+
+test(
+  'cc: a result is not used if a header was edited while its job waited',
+  { skip: lacks('gcc') },
+  async () => {
+    await using daemon = await FakeDaemon.start()
+    using place = new Workplace({ MESH_SOCKET: daemon.socket, MESH_CC_LOCAL: '1' })
+    const cache = join(place.directory, 'cache')
+    place.env['MESH_CC_CACHE'] = cache
+    place.write('a.c', `#include "v.h"\nchar v[] = V;\n${LONG}`)
+    place.write('v.h', '#define V "BEFORE"\n')
+    // A local compile provides the result that a worker would send. In the cache, it follows a checksum and a stamp.
+    await place.start('cc', 'gcc', '-c', 'a.c').ended
+    const [path = ''] = globSync(`${cache}/**/*.result`)
+    const entry = readFileSync(path).subarray(4)
+    const results = [entry.subarray(entry.indexOf('\n') + 1)]
+    rmSync(path)
+    daemon.outputOf = (job) => (job.name.startsWith('check-') ? passedCheck(job) : results.pop())
+    daemon.hold = { class: 'unsatisfiable', text: 'nobody builds' }
+    delete place.env['MESH_CC_LOCAL']
+
+    const { ended } = place.start('cc', 'gcc', '-c', 'a.c')
+    await until('the source to be submitted', async () => daemon.submission)
+    place.write('v.h', '#define V "AFTER-EDIT"\n')
+    daemon.release()
+    const { code, stderr } = await ended
+    assert.equal(code, 0, stderr)
+    assert.deepEqual(results, [])
+    assert.doesNotMatch(stderr, /does not work on a worker/)
+    assert(readFileSync(join(place.directory, 'a.o')).includes('AFTER-EDIT'), stderr)
   },
 )
 

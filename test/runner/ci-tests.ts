@@ -65,6 +65,7 @@ export const CI_TITLES: Readonly<Record<string, readonly string[]>> = {
   'test/e2e/mirror.test.ts': ['mirror: a node with the mirror role'],
   'test/e2e/full-disk.test.ts': ['full-disk: a coordinator with a full disk'],
   'test/e2e/roots/results.test.ts': ['results: a new leader has all'],
+  'test/node/power/drivers.test.ts': ['power: the Wake-on-LAN packet'],
 }
 
 /** CI leaves out the tests and subtests whose titles begin like this. */

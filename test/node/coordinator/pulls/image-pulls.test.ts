@@ -14,7 +14,12 @@ import {
   PulledImages,
 } from '../../../../src/node/coordinator/pulls/pulled-images.ts'
 import type { ImagePullSpec } from '../../../../src/node/coordinator/pulls/puller.ts'
-import { resolveRegistryAccess } from '../../../../src/node/coordinator/pulls/registry-access.ts'
+import {
+  mayUseSecret,
+  resolveRegistryAccess,
+} from '../../../../src/node/coordinator/pulls/registry-access.ts'
+import { fileDocument } from '../../../../src/node/state/documents.ts'
+import { SecretVault } from '../../../../src/node/trust/secret-vault.ts'
 import { ImageNameTable, type ImageJournalRecord } from '../../../../src/scheduler/state/images.ts'
 import { sha256 } from '../../../../src/wire/core/digest.ts'
 import { type PullState, ImagePullRequest } from '../../../../src/wire/images/image-pull.ts'
@@ -24,7 +29,7 @@ import { imageNameOf } from '../../../../src/wire/images/image-reference.ts'
 import type { Role } from '../../../../src/wire/trust/roles.ts'
 import type { PutImageRequest } from '../../../../src/wire/images/images.ts'
 import { peerOf } from '../../../scheduler/samples.ts'
-import { log, StepClock } from '../../../store/support.ts'
+import { log, StepClock, temporaryDirectory } from '../../../store/support.ts'
 
 const TOOLS = 'registry.test/tools:1'
 const REFRESH_MS = 5 * 60_000
@@ -241,4 +246,24 @@ test('image-pulls: registries.allow and registries.secrets match only whole path
     assert.throws(() => access(text), { code: 'MESH0610' }, text)
   for (const wrong of [{ allow: ['any', 'a.test'] }, { internal: ['*'] }, { secrets: ['a.test'] }])
     assert(!RegistrySettings.safeParse(wrong).success, JSON.stringify(wrong))
+})
+
+test('image-pulls: only the users of a secret pull with its login', async () => {
+  using directory = temporaryDirectory()
+  const secrets = new SecretVault(
+    { clock: new StepClock() },
+    fileDocument(directory.path, 'secrets'),
+  )
+  await secrets.put('robot', { tag: 'registry', users: ['ben'], value: btoa('robot:key') }, 'ann')
+  const config = registryConfigOf(RegistrySettings.parse({ secrets: ['registry.test=robot'] }))
+  const reference = registryReferenceOf(TOOLS) ?? assert.fail()
+  const accessOf = (user: string) => resolveRegistryAccess({ config, secrets }, reference, user)
+  for (const user of ['ann', 'ben/local']) {
+    assert.equal(Buffer.from(accessOf(user).place.login ?? []).toString(), 'robot:key', user)
+    assert(mayUseSecret(secrets, 'robot', user), user)
+  }
+  const { place, secret, hints } = accessOf('dev/local')
+  assert.deepEqual([place.login, secret], [undefined, undefined])
+  assert.match(hints.join(), /dev\/local may not use the secret robot/)
+  assert(!mayUseSecret(secrets, 'robot', 'dev/local'))
 })
