@@ -12,7 +12,6 @@ import { run } from 'node:test'
 import { spec, type TestEvent } from 'node:test/reporters'
 import { setTimeout as delay } from 'node:timers/promises'
 import { pathToFileURL } from 'node:url'
-import { parseArgs } from 'node:util'
 import { quoteIfNeeded } from '../src/base/quote.ts'
 import { changedFiles, checkoutFiles, ROOT } from './runner/checkout.ts'
 import { CI_NEEDS } from './runner/ci-tests.ts'
@@ -26,10 +25,12 @@ import { TestFinder } from './runner/test-finder.ts'
 import { LEFT_OUT, LISTED, TIERS, type Tier } from './runner/tiers.ts'
 import { lacksSandbox } from './support/namespaces.ts'
 import { ALLOWED_ENV, installCommand } from './support/needs.ts'
+import { parseOrExit } from './support/parse-or-exit.ts'
 import { FIRST_SEED, SAMPLE_ENV, SEED_ENV } from './support/sample.ts'
 import { V8_FLAGS } from './support/v8-flags.ts'
 
-const { values: options, positionals: prefixes } = parseArgs({
+const USAGE = 'usage: npm test -- [PATH...] [--title TEXT | --tier core|ci|all | --quick]'
+const { values: options, positionals: prefixes } = parseOrExit(USAGE, {
   options: {
     quick: { type: 'boolean', default: false },
     tier: { type: 'string' },
@@ -290,7 +291,7 @@ async function runNamed(): Promise<void> {
   if (tier === 'all') return
   judgeSkipped()
   judgeListed(groups.flatMap(({ files }) => files))
-  if (tier === 'core') console.log(`\n${LEFT_OUT}`)
+  if (tier === 'core' && prefixes.length === 0) console.log(`\n${LEFT_OUT}`)
 }
 
 async function runQuick(): Promise<void> {

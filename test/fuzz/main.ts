@@ -3,14 +3,13 @@
  * for N iterations and each state machine for M minutes. It prints how to reproduce each finding, and exits with 1 if
  * there is any. bench/results/fuzz.json is updated after each full target, so long runs can be split.
  */
-import { parseArgs } from 'node:util'
 import { Worker } from 'node:worker_threads'
 import { circumstances, printTable, readFigures, writeResults } from '../../bench/report.ts'
 import { figure, type Figure } from '../../bench/subject.ts'
 import { messageOf } from '../../src/base/errors.ts'
 import { mapLimited } from '../../src/io/async/map-limited.ts'
+import { parseOrExit } from '../support/parse-or-exit.ts'
 import type { Plan, Report } from './fuzz-thread.ts'
-import { TARGETS } from './targets.ts'
 
 const USAGE =
   'usage: npm run fuzz -- [target...] [--iterations N] [--seed S] [--first I] [--minutes M] [--threads N]'
@@ -22,7 +21,7 @@ const HEAP_MIB_MAX = 1024
 /** The stack size of a main thread. Worker threads get more by default. */
 const STACK_MIB = 1
 
-const { values, positionals } = parseArgs({
+const { values, positionals } = parseOrExit(USAGE, {
   allowPositionals: true,
   options: {
     iterations: { type: 'string', default: String(FULL_ITERATIONS) },
@@ -32,6 +31,8 @@ const { values, positionals } = parseArgs({
     threads: { type: 'string', default: '1' },
   },
 })
+// Loading the targets takes many seconds.
+const { TARGETS } = await import('./targets.ts')
 const [iterations = 0, seed = 0, first = 0, minutes = 0, threads = 0] = [
   values.iterations,
   values.seed,

@@ -104,11 +104,16 @@ test('runner: the core and CI add up to all tests of a module', { skip: lacks('x
   const titlesOf = (...args: readonly string[]): string[] => {
     const { status, text, titles } = runner(...args, ...MIXED)
     assert(status === 0 && titles.length > 0, text)
-    if (args.includes('core')) assert.match(text, /To run others:\n/)
     return titles
   }
   const all = titlesOf().toSorted()
   assert.deepEqual(['core', 'ci'].flatMap((tier) => titlesOf('--tier', tier)).toSorted(), all)
+})
+
+test('runner: a wrong option gets the usage', () => {
+  const { status, text } = runner('--kind', 'unit')
+  assert.equal(status, 2)
+  assert.match(text, /^Unknown option '--kind'\nusage: npm test /)
 })
 
 test('runner: --title runs one test, and fails if no title has the text', () => {

@@ -4,7 +4,7 @@
  * instead. With `--nodes MIN-MAX` the seed chooses the count. With 500 nodes or more, simulates a fault-free farm of
  * `--height` levels.
  */
-import { parseArgs } from 'node:util'
+import { parseOrExit } from '../support/parse-or-exit.ts'
 import { DiskSimulation } from './disks/disk-simulation.ts'
 import { HOLDERS } from './disks/sim-disks.ts'
 import { runFarm } from './tree/farm.ts'
@@ -18,7 +18,7 @@ const FARM_NODES_MIN = 500
 const TRACE_SHOWN = 40
 const USAGE = `usage: npm run sim -- --seeds N [--seed S] [--nodes N|MIN-MAX] [--keep-going] [--shape ${CHOICES.join('|')}] [--mood ${MOODS.join('|')}] [--hasty] [--losses] [--verify] [--parts] [--direct] [--nix] [--disks [--without ${HOLDERS.join('|')}]] [--explain] [--restores] [--failovers] [--lending] [--height N] [--jobs N] [--trace]\n`
 
-const { values } = parseArgs({
+const { values } = parseOrExit(USAGE, {
   options: {
     seeds: { type: 'string', default: '1000' },
     seed: { type: 'string', default: '1' },

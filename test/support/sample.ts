@@ -13,8 +13,12 @@ export const sampleOf = (count: number): number => (IS_SAMPLE ? Math.ceil(count 
 export const SEED_ENV = 'MESH_TEST_SEED'
 /** A test adds this to each of its seeds. The runner gives it to fast-check. */
 export const FIRST_SEED: number = Number(process.env[SEED_ENV] ?? 0)
-if (!Number.isSafeInteger(FIRST_SEED))
-  throw new Error(`${SEED_ENV} must be an integer; it is ${process.env[SEED_ENV]}`)
+if (!Number.isInteger(FIRST_SEED) || FIRST_SEED < 0 || FIRST_SEED >= 2 ** 30) {
+  console.error(
+    `${SEED_ENV} must be an integer from 0 to ${2 ** 30 - 1}; it is ${process.env[SEED_ENV]}`,
+  )
+  process.exit(2)
+}
 
 /** Returns `count` consecutive seeds of this run. */
 export const seedsOf = (count: number): number[] =>
