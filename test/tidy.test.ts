@@ -293,6 +293,7 @@ const TEST_ONLY_FOLDERS = new Set([
   'fuzz',
   'hostile',
   'machines',
+  'release',
   'runner',
   'sim',
   'support',
