@@ -226,7 +226,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/jobserver/*': ['worker/jobserver/*', 'cli/jobserver/*'],
   'src/scheduler/**': ['scheduler/**/*', 'sim/sim'],
   'src/store/**': ['store/**/*'],
-  'src/{views,web}/**': ['web/**/*'],
+  'src/{views,web}/**': ['web/dashboard', 'web/**/*'],
 
   'bin/*': ['cli/launcher', 'cli/launcher-variables', 'cli/warm/{warm,checkout}'],
   'src/{install/single-file.sh,cli/terminal/caller-environment.ts}': ['cli/launcher-variables'],
