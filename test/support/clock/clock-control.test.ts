@@ -6,6 +6,7 @@ import { sleep } from '../../../src/base/clock.ts'
 import { keepAlive } from '../../../src/base/keep-alive.ts'
 import { temporaryDirectory } from '../../store/support.ts'
 import { ClockControl } from './clock-control.ts'
+import { timeOf } from './clock-file.ts'
 import { MeshClock } from './mesh-clock.ts'
 
 const HOUR_MS = 3_600_000
@@ -18,6 +19,14 @@ test('shared clock: it waits for a busy process, and the wall clock does not', a
   const [fromMs, fromWallMs] = [clock.nowMs(), clock.wallMs()]
   while (clock.wallMs() - fromWallMs < 1_500) continue
   assert(clock.nowMs() - fromMs < clock.wallMs() - fromWallMs - 250)
+})
+
+test('shared clock: moments during a wait keep their order', () => {
+  const setting = { offsetMs: 5, limitMs: 100, skippedMs: 0 }
+  assert.deepEqual(
+    [90, 95, 195, 295].map((atMs) => timeOf(setting, atMs)),
+    [95, 100, 110, 120],
+  )
 })
 
 test('shared clock: skips fire the timers that are due, and move the wall clock', async () => {

@@ -12,7 +12,7 @@ export const SKIP_SIGNAL = 'SIGURG'
 export interface Setting {
   /** The monotonic clock is this far ahead of the machine's. Waits lower it, and skips raise it. */
   readonly offsetMs: number
-  /** The monotonic clock stops at this time. */
+  /** Beyond this time, the monotonic clock waits. */
   readonly limitMs: number
   /** The wall clock is this far ahead of the machine's. It never waits, since files and certificates have real times. */
   readonly skippedMs: number
@@ -23,8 +23,13 @@ export const REAL_TIME: Setting = { offsetMs: 0, limitMs: Infinity, skippedMs: 0
 /** The machine's monotonic time, which is the same in all processes. */
 export const machineMs = (): number => Number(process.hrtime.bigint()) / 1e6
 
-export const timeOf = ({ offsetMs, limitMs }: Setting, atMs: number = machineMs()): number =>
-  Math.min(atMs + offsetMs, limitMs)
+/** A clock that waits still creeps. If it stood still, a store could not order the uses of its blobs. */
+const WAITING_SPEED = 0.1
+
+export function timeOf({ offsetMs, limitMs }: Setting, atMs: number = machineMs()): number {
+  const freeMs = atMs + offsetMs
+  return freeMs <= limitMs ? freeMs : limitMs + (freeMs - limitMs) * WAITING_SPEED
+}
 
 /** A setting is stored twice, so that a reader notices a write that is half done. */
 const recordOf = ({ offsetMs, limitMs, skippedMs }: Setting): Float64Array =>
