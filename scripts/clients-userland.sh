@@ -6,6 +6,7 @@ dir=${1:?usage: clients-userland.sh DIR}
 [ -x "$dir/usr/bin/recc" ] && exit 0
 # shellcheck disable=SC2016 # apt-get expands the format.
 site=$(apt-get indextargets --format '$(SITE)' 'Created-By: Packages' | grep -v security | head -n 1)
+mkdir -p "$dir"
 mmdebstrap --quiet --variant=minbase --aptopt='Acquire::Check-Valid-Until "false"' \
   --include=guix,nix-bin,bazel-bootstrap,buildbox,gcc,libc6-dev sid "$dir" "$site"
 # shellcheck disable=SC2016 # The inner shell expands the variable.

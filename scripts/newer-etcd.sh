@@ -6,6 +6,7 @@ dir=${1:?usage: newer-etcd.sh DIR}
 [ -x "$dir/bin/etcd" ] && exit 0
 # shellcheck disable=SC2016 # apt-get expands the format.
 site=$(apt-get indextargets --format '$(SITE)' 'Created-By: Packages' | grep -v security | head -n 1)
+mkdir -p "$dir"
 mmdebstrap --quiet --variant=extract --aptopt='Acquire::Check-Valid-Until "false"' \
   --include=etcd-server,etcd-client,libc6 sid "$dir" "$site"
 cd "$dir"

@@ -7,6 +7,7 @@ dir=${1:?usage: newer-tools.sh DIR}
 [ -x "$dir/bin/make" ] && exit 0
 # shellcheck disable=SC2016 # apt-get expands the format.
 site=$(apt-get indextargets --format '$(SITE)' 'Created-By: Packages' | grep -v security | head -n 1)
+mkdir -p "$dir"
 mmdebstrap --quiet --variant=extract --aptopt='Acquire::Check-Valid-Until "false"' \
   --include=make,ninja-build,libc6 sid "$dir" "$site"
 cd "$dir"
