@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
 import { setTimeout } from 'node:timers/promises'
 import type { BlobSource } from '../../src/store/blob-source.ts'
-import type { BulkConnection } from '../../src/store/bulk/bulk-connection.ts'
+import { DownloadProgress } from '../../src/store/fetch/progress.ts'
 import { casRoutes } from '../../src/store/http-routes.ts'
 import { openHttpSource } from '../../src/store/http-source.ts'
 import { encodeChunkList } from '../../src/wire/blobs/chunk-list.ts'
@@ -90,31 +90,6 @@ async function overHttp(
   return source
 }
 
-/** Counts the keep-alives that reach a reader: single bytes in a stream, and reports without progress of `bulk`. */
-function countKeepAlives(bulk: BulkConnection | undefined) {
-  const keepAlives = {
-    count: 0,
-    meter: {
-      missing: () => undefined,
-      came(byteCount: number) {
-        if (byteCount === 1) keepAlives.count++
-      },
-    },
-  }
-  if (bulk === undefined) return keepAlives
-  const fetchChunks = bulk.fetchChunks.bind(bulk)
-  bulk.fetchChunks = (wanted, onProgress, signal) =>
-    fetchChunks(
-      wanted,
-      (progress) => {
-        onProgress(progress)
-        if (!progress.isAdvancing) keepAlives.count++
-      },
-      signal,
-    )
-  return keepAlives
-}
-
 /** Starts a download, and returns once the reader has all that its only holder does not hold back. */
 async function startHeld(t: TestContext, transport: Transport, blobs: readonly Uint8Array[]) {
   const [mesh, clock, leaving] = [new SwarmMesh(), new StepClock(), new AbortController()]
@@ -127,17 +102,12 @@ async function startHeld(t: TestContext, transport: Transport, blobs: readonly U
   const holder = holdBack(origin, blobs[0] ?? assert.fail())
   const peer = origin.peer(reader)
   const link = await peer.link(never)
-  const bulk = await link.bulk()
-  assert.equal(bulk !== undefined, transport === 'a bulk connection')
+  assert.equal((await link.bulk()) !== undefined, transport === 'a bulk connection')
   mesh.asPeer(link.source, peer)
   const source = transport === 'HTTP' ? await overHttp(t, origin, clock) : link.source
-  const keepAlives = countKeepAlives(bulk)
+  const activities = t.mock.method(DownloadProgress.prototype, 'note').mock
   const failures = t.mock.method(reader.health, 'note').mock
-  const fetching = reader.fetcher.fetchAll(refs, {
-    hints: [source],
-    meter: keepAlives.meter,
-    signal: leaving.signal,
-  })
+  const fetching = reader.fetcher.fetchAll(refs, { hints: [source], signal: leaving.signal })
   const ended = fetching.catch(() => undefined)
   t.after(async () => {
     leaving.abort()
@@ -153,10 +123,9 @@ async function startHeld(t: TestContext, transport: Transport, blobs: readonly U
       for (const pauseMs of pausesMs) {
         assert.equal(failures.callCount(), 0, `a failure within ${clock.nowMs()} ms`)
         clock.step(pauseMs)
-        keepAlives.count = 0
+        activities.resetCalls()
         holder.sendKeepAlive()
-        // An overdue keep-alive may end the request before its byte is counted.
-        await until(t, () => keepAlives.count > 0 || failures.callCount() > 0)
+        await until(t, () => activities.calls.some((call) => call.arguments[0] === 'keep-alive'))
       }
     },
     async assertCompletes() {
