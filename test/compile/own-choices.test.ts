@@ -135,7 +135,7 @@ for (const [bin, generator, title] of [
 ] as const)
   test(
     `with: a project's launchers, rules and hooks win under ${title}`,
-    needs('cmake', 'ninja', 'newer compilers'),
+    bin === '/usr/bin' ? needs('cmake', 'make') : needs('cmake', 'ninja', 'newer compilers'),
     async () => {
       using opened = openPlace({ ...CMAKE_FILES, wrapper: WRAPPER, 'main.c': MAIN })
       const { place } = opened
