@@ -58,7 +58,7 @@ interface Made {
   readonly missing: readonly BlobRef[]
   /** The files that only other nodes had during the conversion. */
   readonly deferred: readonly BlobRef[]
-  /** One of the names and link targets below the directory that are not ASCII. */
+  /** A name or link target below the directory that is not ASCII, if there is any. */
   readonly notAscii?: string | undefined
 }
 
