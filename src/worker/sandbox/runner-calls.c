@@ -277,7 +277,8 @@ static int make_change(pid_t thread, const struct call *call, const uint64_t *wo
 /* Returns the reply. */
 static int observe_path(pid_t thread, const struct call *call, const uint64_t *words)
 {
-	const enum action action = call->action;
+	/* Nothing can be read through a descriptor with O_PATH. */
+	const enum action action = call->action == OPEN && more_of(call, words) & O_PATH ? LOOK : call->action;
 	const int is_looking = action == LOOK || action == ACCESS || action == STAT || action == STATX;
 	const int is_changing = action == MAKE_DIRECTORY || action == REMOVE || action == RENAME ||
 		changes_mode(call->number) || (action == OPEN && more_of(call, words) & (O_ACCMODE | O_CREAT | O_TRUNC));

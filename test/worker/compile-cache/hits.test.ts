@@ -62,6 +62,11 @@ const MISSES: readonly (readonly [script: string, reason: RegExp])[] = [
     `mkdir x y; : >y/h.h; [ $v = ${A} ] || : >x/h.h; ${file('a.c', '#include <h.h>')}gcc -Ix -Iy -c a.c`,
     /^h.h is new$/,
   ],
+  // gcc names a system header by its real path, if that is shorter.
+  [
+    `mkdir x y; : >x/h.h; : >y/h.h; ln -s $([ $v = ${A} ] && echo x || echo y) a-link; ${file('a.c', '#include <h.h>')}gcc -MD -isystem $PWD/a-link -c a.c`,
+    /^a-link has changed$/,
+  ],
   [`: >a.c; CPATH=$v gcc -c a.c`, /^the variable CPATH has changed$/],
   [`: >a.c; LC_PAPER=$v gcc -c a.c`, /^the variable LC_PAPER has changed$/],
   [
