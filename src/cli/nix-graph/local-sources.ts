@@ -36,6 +36,7 @@ export class LocalSources {
   readonly #deps: Deps
   readonly #sources: readonly string[]
   readonly #known = new Map<string, NixObject>()
+  readonly #closures = new Map<string, Promise<Entry>>()
   #answer: Answer | undefined
   #listing: Listing | undefined
 
@@ -46,7 +47,11 @@ export class LocalSources {
   }
 
   /** Throws MESH0205 for a missing object, MESH0502 for a changed one, and MESH0212 if its references are unknown. */
-  async closure(source: string): Promise<Entry> {
+  closure(source: string): Promise<Entry> {
+    return this.#closures.getOrInsertComputed(source, () => this.#encode(source))
+  }
+
+  async #encode(source: string): Promise<Entry> {
     const pending = [source]
     for (let path = pending.pop(); path !== undefined; path = pending.pop()) {
       if (this.#known.has(path)) continue

@@ -7,6 +7,7 @@ import {
   type PlannedBuilds,
 } from '../../nix/graphs/derivation-graph.ts'
 import { parseDerivation, type NixDerivation } from '../../nix/derivations/derivation-text.ts'
+import { refusalOf } from '../../nix/derivations/refusals.ts'
 import {
   inputNameOfPath,
   NIX_BUILD_TIME_LIMITS,
@@ -22,7 +23,7 @@ import { LocalSources } from './local-sources.ts'
 import type { LocalNixStore } from './local-nix-store.ts'
 import { readDerivations, readDrvFile, type DrvFileLocation } from './read-derivations.ts'
 
-export interface DrvGraphDeps extends Omit<GraphPlanDeps, 'read' | 'inputsFor'> {
+export interface DrvGraphDeps extends Omit<GraphPlanDeps, 'read' | 'refusals' | 'inputsFor'> {
   readonly upload: Upload
   readonly early?: EarlyUpload | undefined
   readonly nixStore: LocalNixStore
@@ -42,7 +43,10 @@ export async function graphFromDrvFiles(
   const copies = new Map(files.map(({ path, copy }) => [path, copy]))
   const root = files[0]?.root ?? ''
   const known = new Map<string, DerivationSummary>()
+  const refusals = new Map<string, Error>()
   for (const [path, derivation] of readDerivations(files, deps.onRefused)) {
+    const refusal = refusalOf(derivation, path)
+    if (refusal !== undefined) refusals.set(path, refusal)
     known.set(path, summaryOf(derivation))
     deps.report?.(() => `read ${known.size} derivations`)
   }
@@ -60,6 +64,7 @@ export async function graphFromDrvFiles(
     {
       ...deps,
       read,
+      refusals,
       onPlanned(toBuild) {
         deps.onPlanned?.(toBuild)
         if (early !== undefined) shared = expectFirstBuilds(early, { toBuild, known, read })

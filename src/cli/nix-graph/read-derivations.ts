@@ -1,5 +1,5 @@
 /** Reads local Nix or Guix `.drv` files in dependency order. */
-import { readFileSync, realpathSync, statSync } from 'node:fs'
+import { closeSync, openSync, readFileSync, readSync, realpathSync, statSync } from 'node:fs'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { METADATA_FILE_BYTES_MAX } from '../../nix/archives/closure.ts'
 import { DerivationHashes, derivationPath } from '../../nix/derivations/derivation-hash.ts'
@@ -40,8 +40,18 @@ function pathOfCopy(derivation: NixDerivation, text: string): string {
   return derivationPath(nixStore, `${name}.drv`, derivation, text)
 }
 
+/** Nearly all files fit, and then take a third of the time. */
+const head = Buffer.allocUnsafeSlow(64 * 1024)
+
 /** Reads a `.drv` file. Throws MESH0211 if it is too large. */
 export function readDrvFile(path: string): string {
+  const fd = openSync(path, 'r')
+  try {
+    const count = readSync(fd, head)
+    if (count < head.length) return head.toString('latin1', 0, count)
+  } finally {
+    closeSync(fd)
+  }
   const { size } = statSync(path)
   if (size <= METADATA_FILE_BYTES_MAX) return readFileSync(path, 'latin1')
   throw new MeshError(

@@ -117,8 +117,8 @@ export class PathLookups {
 
   /** An entry of 0.5 or earlier has no `content`, and may lead to a wrong result. */
   async #local(hash: string): Promise<PathEntries> {
-    const found = await this.#deps.index.findByHash([hash, uploadRecordKeyOf(hash)])
-    const { decided, record } = entriesIn(found, hash)
+    const keys = keysOf(hash)
+    const { decided, record } = entriesIn(await this.#deps.index.findByHash(keys), keys)
     return {
       decided: decided?.content === undefined ? this.#dropOf(record) : decided,
       record: this.#ifTrusted(record),
@@ -147,10 +147,11 @@ export class PathLookups {
   ): Promise<PathEntries & { readonly isRestored: boolean }> {
     const { clock, index, isRoot } = this.#deps
     const askedAtMs = clock.nowMs()
-    const { found, restored } = await this.#batched(hash, isLost)
-    const { decided, record } = entriesIn(found, hash)
+    const keys = keysOf(hash)
+    const { found, restored } = await this.#batched(keys, isLost)
+    const { decided, record } = entriesIn(found, keys)
     // The root does not know of this node's downloads from upstream caches.
-    const [own] = record === undefined ? await index.find([uploadRecordKeyOf(hash)]) : []
+    const [own] = record === undefined ? await index.find([keys[1]]) : []
     const answer = {
       decided: decided ?? this.#dropOf(own),
       record: record ?? this.#ifTrusted(own),
@@ -164,7 +165,7 @@ export class PathLookups {
   }
 
   /** Lookups of one event loop turn share a query, since clients send a hundred at once. */
-  #batched(hash: string, areLost: boolean): Promise<Answer> {
+  #batched(keys: Keys, areLost: boolean): Promise<Answer> {
     let question = this.#questions.get(areLost)
     if (question === undefined || question.hashes.size + 2 > OBJECTS_PER_QUERY_MAX) {
       const hashes = new Set<string>()
@@ -178,18 +179,22 @@ export class PathLookups {
       question = { hashes, answer }
       this.#questions.set(areLost, question)
     }
-    question.hashes.add(hash).add(uploadRecordKeyOf(hash))
+    for (const key of keys) question.hashes.add(key)
     return question.answer
   }
 }
 
+type Keys = readonly [ofDecision: string, ofRecord: string]
+
+const keysOf = (hash: string): Keys => [hash, uploadRecordKeyOf(hash)]
+
 const isFound = ({ decided, record }: PathEntries): boolean => (decided ?? record) !== undefined
 
 /** The entry of a `.drv` path itself names its build log. */
-function entriesIn(found: ReadonlyMap<string, IndexedObject>, hash: string): PathEntries {
+function entriesIn(found: ReadonlyMap<string, IndexedObject>, [hash, ofRecord]: Keys): PathEntries {
   const entry = found.get(hash)
   return {
     decided: entry && !isDerivation(entry.path) ? entry : undefined,
-    record: found.get(uploadRecordKeyOf(hash)),
+    record: found.get(ofRecord),
   }
 }

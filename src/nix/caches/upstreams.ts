@@ -175,8 +175,8 @@ export class UpstreamCacheClient implements AsyncDisposable {
   /** Queries the caches with hedging, and returns the first hit. */
   async #ask(hash: string, { fallback, checksArchive }: Question): Promise<NarInfo | undefined> {
     const errors: unknown[] = []
-    const asked: Promise<NarInfo>[] = []
-    const first = (): Promise<NarInfo | undefined> => Promise.any(asked).catch(() => undefined)
+    const asked: Promise<unknown>[] = []
+    const hit = Promise.withResolvers<NarInfo>()
     for (const cache of this.#all) {
       if (cache.contact === 'unreachable') continue
       if (fallback) await this.#probe(cache, hash)
@@ -186,14 +186,16 @@ export class UpstreamCacheClient implements AsyncDisposable {
         continue
       }
       const answer = this.#askWithRetries(cache, hash)
-        .then(async (info) =>
-          info && checksArchive && (await isLost(cache, info)) ? undefined : info,
-        )
+        .then(async (info) => {
+          if (!info || (checksArchive && (await isLost(cache, info)))) return undefined
+          hit.resolve(info)
+          return info
+        })
         .catch((error: unknown) => void errors.push(error))
-      asked.push(answer.then((info) => info ?? Promise.reject(new Error('not there'))))
-      if ((await this.#forAWhile([first(), answer])) !== undefined) break
+      asked.push(answer)
+      if ((await this.#forAWhile([hit.promise, answer])) !== undefined) break
     }
-    const info = await first()
+    const info = await Promise.race([hit.promise, Promise.all(asked).then(() => undefined)])
     if (info === undefined && errors.length > 0) throw errors[0]
     this.#remember(hash, info, checksArchive)
     return info

@@ -35,9 +35,10 @@ export function parseDerivation(text: string, where: string): NixDerivation {
   reader.expect(HEAD)
   const outputs = reader.list(() => {
     reader.expect('(')
-    const [name, path, algorithm, hash] = [reader.string(), ...reader.more(3)] as const
+    const name = reader.string()
+    const output = { name, path: reader.next(), algorithm: reader.next(), hash: reader.next() }
     reader.expect(')')
-    return { name, path: path ?? '', algorithm: algorithm ?? '', hash: hash ?? '' }
+    return output
   })
   reader.expect(',')
   const inputDerivations = reader.list((): [string, string[]] => {
@@ -50,14 +51,15 @@ export function parseDerivation(text: string, where: string): NixDerivation {
   })
   reader.expect(',')
   const inputSources = reader.list(() => reader.string())
-  const [system = '', builder = ''] = reader.more(2)
+  const system = reader.next()
+  const builder = reader.next()
   reader.expect(',')
   const args = reader.list(() => reader.string())
   reader.expect(',')
   const env = reader.list((): [string, string] => {
     reader.expect('(')
     const name = reader.string()
-    const [value = ''] = reader.more(1)
+    const value = reader.next()
     reader.expect(')')
     return [name, value]
   })
@@ -85,12 +87,10 @@ class Reader {
     if (this.#at < this.#text.length) throw this.#error('the end')
   }
 
-  /** Reads `count` strings, each preceded by a comma. */
-  more(count: number): string[] {
-    return Array.from({ length: count }, () => {
-      this.expect(',')
-      return this.string()
-    })
+  /** Reads a comma and a string. */
+  next(): string {
+    this.expect(',')
+    return this.string()
   }
 
   list<T>(item: () => T): T[] {

@@ -62,6 +62,8 @@ export interface GraphPlanDeps {
   readonly rebuilds?: boolean
   /** Without it, a derivation that mesh refuses fails the plan. */
   readonly onRefused?: OnRefused | undefined
+  /** The results of `refusalOf` for all known derivations, which spares `read` a pass. */
+  readonly refusals?: ReadonlyMap<string, Error>
   /** Receives all that is left to build. */
   readonly onPlanned?: (toBuild: PlannedBuilds) => void
 }
@@ -92,7 +94,8 @@ export async function planDerivationGraph(
   let needed = await derivationsToBuild(known, plan, [...wanted.keys()], forced)
   // A plan that ends at its first refusal need not read each derivation twice.
   const findRefusal = async (path: string): Promise<Error | undefined> =>
-    unfit.get(path) ?? (deps.onRefused && refusalOf(await read(path), path))
+    unfit.get(path) ??
+    (deps.refusals ? deps.refusals.get(path) : deps.onRefused && refusalOf(await read(path), path))
   const refusals = await findRefusals(known, needed, findRefusal)
   for (const path of wanted.keys()) {
     const refusal = refusals.get(path) ?? unfit.get(path)

@@ -2,7 +2,7 @@
 import { BUILD_PATH } from '../../wire/jobs/action.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import { BASE_TOOLS } from '../../wire/jobs/environment.ts'
-import { ToolName } from '../../wire/core/names.ts'
+import { TOOL_NAME } from '../../wire/core/names.ts'
 import {
   aliasOf,
   programNameOf,
@@ -60,7 +60,7 @@ function builderSearch(derivation: DerivationToolFields): ToolSearch | undefined
   const { builder } = derivation
   const at = builder.lastIndexOf('/')
   const name = builder.slice(at + 1)
-  if (!ToolName.safeParse(name).success) return undefined
+  if (!TOOL_NAME.test(name)) return undefined
   if (at === -1) return { name, path: pathOf(derivation) }
   const directory = builder.slice(0, at)
   if (DEFAULT_DIRECTORIES.includes(directory)) return { name, path: BUILD_PATH }

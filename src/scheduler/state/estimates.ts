@@ -318,12 +318,11 @@ export function packageNameIn(derivation: Derivation): string {
 
 function keysOf(derivation: Derivation, isEmulated: boolean): Keys {
   const prefix = isEmulated ? EMULATED : ''
-  const bare = derivation.name.replace(UNIQUE_ENDING, '')
   const isOfStore = derivation.builder === NIX_STORE_BUILDER
   const shown = packageNameIn(derivation)
   const isPackage = isOfStore || readsJobCountOnce(derivation)
   const digest = isPackage ? undefined : reducedKey(derivation)
-  const isOfGraph = isPackage || bare === derivation.name
+  const isOfGraph = isPackage || !UNIQUE_ENDING.test(derivation.name)
   return {
     exact: digest && `${prefix}x ${digest} n ${shown}`,
     name: `${prefix}n ${shown}`,

@@ -56,6 +56,8 @@ export class Submissions {
     const { audits: _audits, partOf, session, sessionJobs, ...asked } = wire
     if (asked.piece !== undefined) {
       const whole = this.#deps.assembler.add(asked, asked.piece)
+      // Estimates are cached, which leaves less to do in one turn when the last piece arrives.
+      for (const derivation of asked.graph.derivations) state.estimates.of(derivation)
       if (whole !== undefined) this.#begin(whole)
       return
     }

@@ -48,10 +48,9 @@ export const ImageName = z
     /^(?!__proto__$)[a-z0-9][a-z0-9_.+-]{0,63}$/,
     'the name of an image has 1-64 of a-z 0-9 _ . + -, and begins with a letter or digit',
   )
+export const TOOL_NAME = /^(?!__proto__$)[A-Za-z0-9_+][A-Za-z0-9_+.-]{0,63}$/
 /** A program by its bare name, as looked up in PATH. */
-export const ToolName = z
-  .string()
-  .regex(/^(?!__proto__$)[A-Za-z0-9_+][A-Za-z0-9_+.-]{0,63}$/, 'a tool is a bare program name')
+export const ToolName = z.string().regex(TOOL_NAME, 'a tool is a bare program name')
 export const NodeName = z
   .string()
   .regex(/^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/, 'a node name has 1-63 of A-Z a-z 0-9 _ . -')

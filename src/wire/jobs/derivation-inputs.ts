@@ -13,10 +13,11 @@ export interface DerivationWithInputs<I, L = I> extends Uses<I, L> {
 
 /** Returns the inputs of all variants, including image layers and the kernel. */
 export function inputsOf<I, L = I>(derivation: DerivationWithInputs<I, L>): (I | L)[] {
-  const all = [derivation, ...derivation.variants].flatMap(({ inputs, image = [] }) => [
-    ...Object.values(inputs),
-    ...image,
-  ])
+  const all: (I | L)[] = []
+  for (const { inputs, image = [] } of [derivation, ...derivation.variants]) {
+    for (const input of Object.values(inputs)) all.push(input)
+    for (const layer of image) all.push(layer)
+  }
   const kernel = derivation.vm?.kernel
   if (kernel !== undefined) all.push(kernel)
   return all

@@ -7,7 +7,7 @@ import type { Replicator } from '../../blobs/replicator.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import type { RemoteBlobCopier, SendCopyCommand } from './blob-copier.ts'
 import type { MirroredInputs } from './mirrored-inputs.ts'
-import { requestSourcesOf } from './local-blob-index.ts'
+import { sourcesOf } from './retained-blobs.ts'
 import { relievesRoot } from '../../../wire/trust/peer-addresses.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
@@ -47,7 +47,9 @@ export class RequestSourceReplicator {
   want(request: Request): void {
     if (request.state !== 'active' || request.detachable || this.#wanted.has(request)) return
     // An open request needs no copy: its client stays online until the end, and workers fetch sources from it.
-    if (request.inParts !== undefined || lacksPieces(request)) return
+    if (request.inParts !== undefined) return
+    // This lists the sources of a large graph piece by piece, so that the last one does not stall the root.
+    if (lacksPieces(request)) return void sourcesOf(request)
     const wanted = new AbortController()
     this.#wanted.set(request, wanted)
     void this.#secure(request, wanted.signal).finally(() => this.#wanted.delete(request))
@@ -56,7 +58,7 @@ export class RequestSourceReplicator {
   async #secure(request: Request, wanted: AbortSignal): Promise<void> {
     const { driver, replicator, mirroredInputs, isStore, hold, signal } = this.#deps
     const { id, entry } = request.wire
-    const sources = requestSourcesOf(request.wire).filter((one) => !mirroredInputs.needsNoCopy(one))
+    const sources = [...sourcesOf(request)].filter((one) => !mirroredInputs.needsNoCopy(one))
     const isHeld = sources.length === 0 || (await hold(entry.peerId, request))
     if (isStore(entry.peerId) && !isHeld) return
     const entries = isStore(entry.peerId) ? [] : sources
