@@ -5,8 +5,8 @@
  * of the first, and a hundredth of the attributes change. Nix asks the same cache.
  * Needs scripts/newer-nix.sh and python3.
  *
- * | variable                | effect                |
- * | BENCH_DERIVATIONS=20000 | the size of the graph |
+ * | variable                | effect                                        |
+ * | BENCH_DERIVATIONS=20000 | the size of the graph; 200,000 under `--long` |
  */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
@@ -31,7 +31,6 @@ import { compared, figure, setting, sized, timed, type Subject } from '../subjec
 import { ownCpuSeconds } from '../support/processes.ts'
 import { ClientStore } from './offload-graph.ts'
 
-const COUNT = setting('BENCH_DERIVATIONS', sized(20_000, 160))
 const PROBE_MS = 25
 
 const GRAPH = `{ count, round }: with builtins; let
@@ -96,7 +95,8 @@ print(used.ru_utime + used.ru_stime, used.ru_maxrss / 1024)`
 
 export const subject: Subject = {
   name: 'set-runs',
-  async run({ signal, log }) {
+  async run({ signal, log, scale }) {
+    const count = setting('BENCH_DERIVATIONS', sized(scale === 'long' ? 200_000 : 20_000, 160))
     const missing = lacks('a newer Nix', 'python3')
     if (missing !== false) throw new Error(`${missing}: ${installCommand([missing])}`)
     using top = mkdtempDisposableSync('/var/tmp/mesh-set-runs-')
@@ -106,7 +106,7 @@ export const subject: Subject = {
     const evaluate = async (round: number) => {
       const printed = await store.lines([
         ...['nix-instantiate', '--eval', '--strict', '--json', '--read-write-mode'],
-        ...[join(top.path, 'listing.nix'), '--arg', 'count', `${COUNT}`],
+        ...[join(top.path, 'listing.nix'), '--arg', 'count', `${count}`],
         ...['--arg', 'round', `${round}`],
       ])
       const { jobs, packages } = Listing.parse(JSON.parse(printed.join('')))
