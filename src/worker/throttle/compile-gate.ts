@@ -124,9 +124,11 @@ export class CompileGate {
 
   /** Gives the free places to the oldest compiles, as the spawner does unless each driver is held. */
   fillPlaces(): void {
-    if (!this.hasFreePlace) return
-    for (const compile of this.allThat('waiting'))
-      if (this.listener?.isPinned?.(compile) !== true && this.hasFreePlace) this.giveCpu(compile)
+    for (const compile of this.#compiles.values()) {
+      if (compile.state !== 'waiting' || this.listener?.isPinned?.(compile) === true) continue
+      if (!this.hasFreePlace) return
+      this.giveCpu(compile)
+    }
   }
 
   giveCpu(held: HeldCompile): void {
