@@ -173,8 +173,8 @@ static void check_harmless(const char *path, int is_looking)
 		if (fnmatch(HARMLESS[at], path, FNM_PATHNAME) == 0) return;
 	unsigned fd;
 	int length = 0;
-	/* clang learns from such a link where a file is that it has opened. */
-	if (sscanf(path, "/proc/%*d/fd/%u%n", &fd, &length) == 1 && path[length] == 0 && fd > STDERR_FILENO) {
+	/* clang and mesh-notes.c learn from such a link where a file is that they have opened. */
+	if (sscanf(path, "/proc/%*d/fd/%u%n", &fd, &length) == 1 && path[length] == 0 && fd != STDERR_FILENO) {
 		char inherited = fd < DESCRIPTORS_MAX ? current->compile.inherited[fd] : CLOSED;
 		if (inherited == COPIED || (inherited == CLOSED && is_looking)) return;
 	}
