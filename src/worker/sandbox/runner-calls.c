@@ -174,11 +174,11 @@ static void check_harmless(const char *path, int is_looking)
 	unsigned fd;
 	int length = 0;
 	/* clang and mesh-notes.c learn from such a link where a file is that they have opened. */
-	if (sscanf(path, "/proc/%*d/fd/%u%n", &fd, &length) == 1 && path[length] == 0 && fd != STDERR_FILENO) {
+	if (sscanf(path, "/proc/%*d/fd/%u%n", &fd, &length) == 1 && path[length] == 0 && fd > STDERR_FILENO) {
 		char inherited = fd < DESCRIPTORS_MAX ? current->compile.inherited[fd] : CLOSED;
 		if (inherited == COPIED || (inherited == CLOSED && is_looking)) return;
 	}
-	stop_compile(current, "unsupported", "it uses %s", path);
+	stop_compile(current, "unsupported", "it uses %s", fnmatch("/proc/*/fd/0", path, 0) ? path : "standard input");
 }
 
 /* Returns NULL if the way ends before the last name, or at a harmless file of /dev or /proc. */

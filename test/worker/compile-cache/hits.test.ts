@@ -38,7 +38,7 @@ for (const isAlone of [true, false])
       const packs = new MemoryPacks()
       const script = (out: string) => `export out=${out} MAKEFLAGS=-j${out.length}
       ${file('a.c', '#include <stdio.h>', '#warning careful', 'int a;')}
-      gcc -frandom-seed=${out.slice(11, 21)} -MD -c a.c <&-; clang -g -frandom-seed=${out.slice(11, 21)} -c a.c -o b.o`
+      gcc -frandom-seed=${out.slice(11, 21)} -MD -c a.c; clang -g -frandom-seed=${out.slice(11, 21)} -c a.c -o b.o`
       assert.partialDeepStrictEqual((await build(script(`${A}`), packs, isAlone)).cache, {
         recordedCount: 2,
       })
@@ -170,6 +170,7 @@ const UNRECORDED: readonly (readonly [script: string, reason: RegExp])[] = [
   ],
   [`: >a.c; echo -ftime-trace >list; clang @list -c a.c`, /^-ftime-trace reports/],
   [`: >a.c; LD_PRELOAD=libm.so.6 gcc -c a.c`, /preloads/],
+  [`echo 'int a;' | gcc -xc -c - -o a.o`, /standard input/],
 ]
 
 test(
