@@ -45,7 +45,7 @@ export async function graphFromDrvFiles(
   const known = new Map<string, DerivationSummary>()
   const refusals = new Map<string, Error>()
   for (const [path, derivation] of readDerivations(files, deps.onRefused)) {
-    const refusal = refusalOf(derivation, path)
+    const refusal = deps.onRefused && refusalOf(derivation, path)
     if (refusal !== undefined) refusals.set(path, refusal)
     known.set(path, summaryOf(derivation))
     deps.report?.(() => `read ${known.size} derivations`)

@@ -117,6 +117,12 @@ export async function planDerivationGraph(
     const inputs = plan.inputsFor(objects)
     for (const [output, object] of outputs)
       plan.provide(object, { kind: 'output', derivation: name, output: outputVariableOf(output) })
+    // It is still needed if an existing output lacks it among its references.
+    const refusal = refusals.get(path)
+    if (refusal !== undefined) {
+      late.set(name, refusal)
+      continue
+    }
     const ofSources = await inputsFor(sources, plan).catch((error: unknown) => {
       if (deps.onRefused === undefined || !isRefusal(error)) throw error
       late.set(name, error)

@@ -1,4 +1,4 @@
-/** A job that is too large for a lease shows only once it has its inputs. */
+/** The refusals that show only once a plan has its jobs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { messageOf } from '../../../src/base/errors.ts'
@@ -54,4 +54,42 @@ test('derivation-graph: too many inputs refuse only the targets that need the jo
     ['other'],
   )
   assert.deepEqual(graph.wanted, ['other'])
+})
+
+test('derivation-graph: a refused reference of a cached target refuses only that target', async () => {
+  const [path, open] = derivationOf('open')
+  const all = new Map([
+    [path, { ...open, env: [['__noChroot', '1']] }],
+    derivationOf('cached', 'open'),
+    derivationOf('other'),
+  ])
+  const wanted = new Map(['cached', 'other'].map((name) => [pathOf(`${name}.drv`), name]))
+  const info = {
+    path: pathOf('cached'),
+    nar: { sha256: EMPTY_DIGEST, sizeBytes: 1 },
+    references: [pathOf('open')],
+    url: 'http://127.0.0.1/nar',
+    compression: 'none',
+    signatures: [],
+  }
+  const refused: string[] = []
+  const graph = await planDerivationGraph(
+    {
+      upload: { addBytes: () => undefined },
+      find: async () => new Map([[info.path, { kind: 'cache', path: info.path, info }]]),
+      read: (drv) => all.get(drv) ?? assert.fail(drv),
+      inputsFor: async () => ({}),
+      onRefused(drv, error) {
+        refused.push(`${wanted.get(drv)}: ${messageOf(error)}`)
+        wanted.delete(drv)
+      },
+    },
+    new Map(all.entries().map(([drv, derivation]) => [drv, summaryOf(derivation)])),
+    wanted,
+  )
+  assert.match(refused.join('\n'), /^cached: \S+-open.drv has __noChroot.*$/)
+  assert.deepEqual(
+    graph.derivations.map(({ name }) => name),
+    ['other'],
+  )
 })
