@@ -1,13 +1,31 @@
 /** Polls a running build for what raises no event: its disk usage, the size of its outputs, and whether it hit the process limit. */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
+import { diskSpaceSync } from '../../io/fs/disk-space.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { attemptStartCtimeMs, readDiskUse, type DiskUse } from './disk-use.ts'
 import type { BuildEnd } from '../executor/executor-protocol.ts'
 import type { BuildCgroup } from '../cgroups/build-group.ts'
 
 const LOOK_MS = 1000
-/** Maximum fraction of time spent on scanning directories, however many files there are. */
-const LOOK_SHARE = 0.1
+/**
+ * Maximum fractions of time spent on scanning directories, however many files there are. The larger one holds once the
+ * file system has lost as much space since the last scan as the build had left.
+ */
+const LOOK_SHARE = { usual: 0.01, urgent: 0.1 }
+
+interface Deps {
+  readonly clock: Clock
+  readonly cgroup: Pick<BuildCgroup, 'refused'>
+  readonly freeBytesAt?: (directory: string) => number
+}
+
+interface Scan {
+  readonly beganAtMs: number
+  readonly tookMs: number
+  /** With less free space than this, the build may have exceeded a limit. */
+  readonly safeFreeBytes: number
+}
 
 interface WatchedLimits {
   readonly processesMax: number
@@ -18,23 +36,26 @@ interface WatchedLimits {
 export class BuildLimitPoller {
   readonly #clock: Clock
   readonly #directory: string
+  readonly #freeBytes: () => number
   readonly #cgroup: Pick<BuildCgroup, 'refused'>
   readonly #limits: () => WatchedLimits
   readonly #onEnd: (end: BuildEnd) => void
   readonly #beganAtMs: number
   #timer: Timer | undefined
-  #diskDueMs = 0
+  #last: Scan = { beganAtMs: -Infinity, tookMs: 0, safeFreeBytes: 0 }
+  #isScanning = false
   #isOver = false
 
   /** `limits` is called at each poll, and `onEnd` with the limit that was reached. */
   constructor(
-    deps: { readonly clock: Clock; readonly cgroup: Pick<BuildCgroup, 'refused'> },
+    { clock, cgroup, freeBytesAt = (path) => diskSpaceSync(path).freeBytes }: Deps,
     directory: string,
     limits: () => WatchedLimits,
     onEnd: (end: BuildEnd) => void,
   ) {
-    this.#clock = deps.clock
-    this.#cgroup = deps.cgroup
+    this.#clock = clock
+    this.#cgroup = cgroup
+    this.#freeBytes = () => ifAccessible(() => freeBytesAt(directory)) ?? 0
     this.#directory = directory
     this.#beganAtMs = attemptStartCtimeMs(directory)
     this.#limits = limits
@@ -67,18 +88,30 @@ export class BuildLimitPoller {
   #look(): void {
     this.start()
     this.#end(this.#judgeProcesses())
-    if (!this.#isOver && this.#clock.nowMs() >= this.#diskDueMs) void this.#lookAtDisk()
+    if (!this.#isOver && !this.#isScanning) void this.#lookAtDisk()
   }
 
   async #lookAtDisk(): Promise<void> {
-    const beganAtMs = this.#clock.nowMs()
-    this.#diskDueMs = Number.POSITIVE_INFINITY
+    const [beganAtMs, last] = [this.#clock.nowMs(), this.#last]
+    const allows = (share: number): boolean => beganAtMs >= last.beganAtMs + last.tookMs / share
+    if (!allows(LOOK_SHARE.urgent)) return
+    this.#isScanning = true
     try {
-      this.#end(this.#judgeDisk(await this.#readDisk(() => this.#isOver)))
+      const freeBytes = this.#freeBytes()
+      if (!allows(LOOK_SHARE.usual) && freeBytes >= last.safeFreeBytes) return
+      const use = await this.#readDisk(() => this.#isOver)
+      const { maxOutputBytes = Infinity, diskBytes = Infinity } = this.#limits()
+      const leftBytes = Math.min(maxOutputBytes - use.outputBytes, diskBytes - use.bytes)
+      const tookMs = this.#clock.nowMs() - beganAtMs
+      // Evictions hide what a build writes, but only until the disk begins to run full.
+      const safeFreeBytes = Math.max(freeBytes - leftBytes, freeBytes / 2)
+      this.#last = { beganAtMs, tookMs, safeFreeBytes }
+      this.#end(this.#judgeDisk(use))
     } catch (error) {
       this.#end({ kind: 'infrastructure', message: `looking at its disk: ${messageOf(error)}` })
+    } finally {
+      this.#isScanning = false
     }
-    this.#diskDueMs = beganAtMs + (this.#clock.nowMs() - beganAtMs) / LOOK_SHARE
   }
 
   #readDisk(isOver = () => false): Promise<DiskUse> {

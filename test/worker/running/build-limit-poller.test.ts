@@ -15,13 +15,15 @@ function watched(directory: string) {
   const ends: BuildEnd[] = []
   mkdirSync(join(directory, 'out'))
   const limits = () => ({ processesMax: 60, maxOutputBytes: 1000 })
-  new BuildLimitPoller({ clock, cgroup: group }, directory, limits, (end) => ends.push(end)).start()
+  const disk = { freeBytes: 10_000 }
+  const deps = { clock, cgroup: group, freeBytesAt: () => disk.freeBytes }
+  new BuildLimitPoller(deps, directory, limits, (end) => ends.push(end)).start()
   /** Advances the clock synchronously, so that a running directory scan cannot finish. */
   const pass = (seconds: number): void => {
     const untilMs = clock.nowMs() + 1000 * seconds
     while (clock.step(untilMs));
   }
-  return { group, ends, pass }
+  return { group, disk, ends, pass }
 }
 
 test('build-limit-poller: hitting the process limit is detected within a second, even during a slow directory scan', async () => {
@@ -36,16 +38,21 @@ test('build-limit-poller: hitting the process limit is detected within a second,
   assert.equal(ends.length, 1)
 })
 
-test('build-limit-poller: after a directory scan that took 5 s, the next scan waits 50 s', async () => {
-  using directory = temporaryDirectory()
-  const { ends, pass } = watched(directory.path)
-  pass(6)
-  await setImmediate()
-  writeFileSync(join(directory.path, 'out/large'), Buffer.alloc(1001))
-  pass(44)
-  await setImmediate()
-  assert.deepEqual(ends, [])
-  pass(1)
-  await setImmediate()
-  assert.deepEqual(ends, [{ kind: 'limit', limit: 'output', value: 1000 }])
-})
+for (const [lostBytes, seconds] of [
+  [1001, 50],
+  [1000, 500],
+] as const)
+  test(`build-limit-poller: after a scan of 5 s, the next one waits ${seconds} s if the disk loses ${lostBytes} bytes`, async () => {
+    using directory = temporaryDirectory()
+    const { disk, ends, pass } = watched(directory.path)
+    pass(6)
+    await setImmediate()
+    writeFileSync(join(directory.path, 'out/large'), Buffer.alloc(1001))
+    disk.freeBytes -= lostBytes
+    pass(seconds - 6)
+    await setImmediate()
+    assert.deepEqual(ends, [])
+    pass(1)
+    await setImmediate()
+    assert.deepEqual(ends, [{ kind: 'limit', limit: 'output', value: 1000 }])
+  })
