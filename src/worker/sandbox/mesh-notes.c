@@ -17,6 +17,12 @@
 
 #include "notes.h"
 
+/* <stdlib.h> is left out, since it has a fortified `realpath` of its own. */
+char *getenv(const char *name);
+char *secure_getenv(const char *name);
+char *realpath(const char *path, char *result);
+char *__realpath_chk(const char *path, char *result, size_t size);
+
 /* Before glibc 2.34, only a program that uses libdl has it, as compilers do. Any other fails if it needs a date. */
 #pragma weak dlsym
 
