@@ -116,7 +116,8 @@ static int resolve_call(
 {
 	const uint64_t more = more_of(call, words);
 	int follows = call->follows && (call->flags == NONE || !(words[call->flags] & AT_SYMLINK_NOFOLLOW));
-	if (call->action == OPEN && ((more & O_NOFOLLOW) || (more & (O_CREAT | O_EXCL | O_PATH)) == (O_CREAT | O_EXCL))) follows = 0;
+	if (call->action == OPEN && ((more & O_NOFOLLOW) || (more & (O_CREAT | O_EXCL | O_PATH)) == (O_CREAT | O_EXCL)))
+		follows = 0;
 	if (call->number == SYS_linkat) follows = (words[4] & AT_SYMLINK_FOLLOW) != 0;
 	*text = 0;
 	int names_file = call->action == SOCKET ? read_socket_path(pid, call->number, words, text) : 1;

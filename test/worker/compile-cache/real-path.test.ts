@@ -33,7 +33,7 @@ test('compile cache: the realpath of the preloaded library', { skip: lacks('cc')
   const library = await compileProgram(NOTES_LIBRARY, directoryWith({}))
   const paths = NAMES.flatMap((a) => NAMES.flatMap((b) => [`${a}/${b}`, `${cwd}/${a}/${b}/f`]))
   const answers = (LD_PRELOAD: string): string[] =>
-    execFileSync('./a.out', ['', '/proc/self/cwd/f', '/dev/stdin', ...paths], {
+    execFileSync(join(cwd, 'a.out'), ['', '/proc/self/cwd/f', '/dev/stdin', ...paths], {
       cwd,
       env: { LD_PRELOAD },
       encoding: 'utf8',
