@@ -40,7 +40,7 @@ function pathOfCopy(derivation: NixDerivation, text: string): string {
   return derivationPath(nixStore, `${name}.drv`, derivation, text)
 }
 
-/** Nearly all files fit, and then take a third of the time. */
+/** Nearly all `.drv` files fit into this buffer, and so need no `stat`. */
 const head = Buffer.allocUnsafeSlow(64 * 1024)
 
 /** Reads a `.drv` file. Throws MESH0211 if it is too large. */

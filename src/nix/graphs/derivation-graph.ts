@@ -117,7 +117,7 @@ export async function planDerivationGraph(
     const inputs = plan.inputsFor(objects)
     for (const [output, object] of outputs)
       plan.provide(object, { kind: 'output', derivation: name, output: outputVariableOf(output) })
-    // It is still needed if an existing output lacks it among its references.
+    // A refused derivation gets this far if an existing output refers to one of its outputs, which is missing.
     const refusal = refusals.get(path)
     if (refusal !== undefined) {
       late.set(name, refusal)

@@ -48,7 +48,7 @@ export class RequestSourceReplicator {
     if (request.state !== 'active' || request.detachable || this.#wanted.has(request)) return
     // An open request needs no copy: its client stays online until the end, and workers fetch sources from it.
     if (request.inParts !== undefined) return
-    // This lists the sources of a large graph piece by piece, so that the last one does not stall the root.
+    // `sourcesOf` remembers what it has listed, which leaves less to do when the last piece arrives.
     if (lacksPieces(request)) return void sourcesOf(request)
     const wanted = new AbortController()
     this.#wanted.set(request, wanted)
